@@ -8,8 +8,6 @@ use ballast_api::ballast::v1;
 use ballast_api::ballast::v1::insight_client::InsightClient;
 use ballast_api::ballast::v1::running_defragment::Phase;
 use ballast_api::error::Error;
-use ballast_api::etcdserverpb::StatusRequest;
-use ballast_api::etcdserverpb::maintenance_client::MaintenanceClient;
 use ballast_text::escape_controls;
 use ballast_text::top::{Key, Prefix, Quota, Sort, Space, Writer};
 use serde_json::json;
@@ -123,14 +121,9 @@ async fn ask(connection: &Connection, args: &Args) -> Result<Report, ClientError
         let request = v1::DefragmentStatusRequest {};
         InsightClient::new(channel).defragment_status(request).await
     });
-    let status = async |channel| {
-        MaintenanceClient::new(channel)
-            .status(StatusRequest {})
-            .await
-    };
     Ok(Report {
         defragmentation: defragmentation.await?,
-        space: Space::new(&connection.call(status).await?),
+        space: Space::new(&connection.status().await?),
         usage,
         writers,
     })

@@ -7,25 +7,26 @@
 //!
 //! etcd: client/v3/client.go.
 
-use std::fs::OpenOptions;
 use std::io::{self, Write as _};
 use std::net::SocketAddr;
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use ballast_api::ballast::v1::archive_client::ArchiveClient;
+use ballast_api::ballast::v1::{FollowRequest, FollowResponse};
 use ballast_api::error::Error as EtcdError;
 use ballast_api::etcdserverpb::auth_client::AuthClient;
 use ballast_api::etcdserverpb::kv_client::KvClient;
 use ballast_api::etcdserverpb::lease_client::LeaseClient;
 use ballast_api::etcdserverpb::maintenance_client::MaintenanceClient;
 use ballast_api::etcdserverpb::{
-    AuthenticateRequest, LeaseTimeToLiveRequest, RangeRequest, RangeResponse, SnapshotRequest,
-    StatusRequest, StatusResponse,
+    AuthStatusRequest, AuthStatusResponse, AuthenticateRequest, LeaseTimeToLiveRequest,
+    RangeRequest, RangeResponse, SnapshotRequest, StatusRequest, StatusResponse,
 };
 use ballast_api::leasepb::Lease;
+use ballast_archive::pack::create_private;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
@@ -35,7 +36,7 @@ use tonic::metadata::AsciiMetadataValue;
 use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{self, Endpoint};
-use tonic::{Code, Request, Response, Status};
+use tonic::{Code, Request, Response, Status, Streaming};
 use tower::service_fn;
 
 use crate::runtime::progress::Progress;
@@ -52,8 +53,6 @@ const CONCURRENT_CALLS: usize = 64;
 pub(crate) const FIRST_PAGE_KEYS: i64 = 16;
 const PAGE_KEYS_MAX: i64 = 2048;
 const PAGE_BYTES_MAX: usize = 16 << 20;
-/// Only the owner may read a store.
-const SNAPSHOT_MODE: u32 = 0o600;
 /// The refusals after which a new token helps.
 const STALE_TOKEN: [EtcdError; 3] = [
     EtcdError::InvalidAuthToken,
@@ -393,13 +392,7 @@ impl Connection {
             client.snapshot(SnapshotRequest {}).await
         };
         let mut chunks = self.call(request).await?;
-        let mut file = OpenOptions::new()
-            .write(true)
-            .create(true)
-            .truncate(true)
-            .mode(SNAPSHOT_MODE)
-            .open(path)
-            .with_context(failed("open"))?;
+        let mut file = create_private(path).with_context(failed("open"))?;
         let (mut version, mut received) = (String::new(), 0);
         let progress = Progress::bytes("downloading", None);
         while let Some(chunk) = chunks.message().await.map_err(status)? {
@@ -455,6 +448,28 @@ impl Connection {
         };
         self.call(call).await
     }
+
+    pub(crate) async fn auth_status(&self) -> Result<AuthStatusResponse, ClientError> {
+        let request = AuthStatusRequest {};
+        let call = async |channel| AuthClient::new(channel).auth_status(request).await;
+        self.call(call).await
+    }
+
+    /// Opens the stream of the revisions after `revision`, where 0 is the current one.
+    pub(crate) async fn follow(
+        &self,
+        revision: i64,
+    ) -> Result<Streaming<FollowResponse>, ClientError> {
+        let format = ballast_archive::FORMAT;
+        let request = FollowRequest { revision, format };
+        let call = async |channel| archive_client(channel).follow(request).await;
+        self.call(call).await
+    }
+}
+
+/// A client of Ballast's Archive service, whose responses may have any size.
+pub(crate) fn archive_client(channel: Channel) -> ArchiveClient<Channel> {
+    ArchiveClient::new(channel).max_decoding_message_size(usize::MAX)
 }
 
 /// A read of all keys with a prefix that is not empty.

@@ -5,20 +5,17 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow};
-use ballast_api::ballast::v1::archive_client::ArchiveClient;
 use ballast_api::ballast::v1::{
-    BaseRequest, BaseStart, Chunk, FollowRequest, FollowStart, ReportLossRequest,
-    ReportLossResponse, WitnessRequest, WitnessResponse,
+    BaseRequest, BaseStart, Chunk, FollowStart, ReportLossRequest, ReportLossResponse,
+    WitnessRequest, WitnessResponse,
 };
-use ballast_api::etcdserverpb::StatusRequest;
-use ballast_api::etcdserverpb::maintenance_client::MaintenanceClient;
 use bytes::Bytes;
 use futures::future::LocalBoxFuture;
 use futures::stream::LocalBoxStream;
 use futures::{FutureExt as _, StreamExt as _};
 use tonic::Code;
 
-use crate::client::{Channel, ClientError, Connection};
+use crate::client::{ClientError, Connection, archive_client};
 
 /// For a login and a first answer, of which the slowest part is a read barrier.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
@@ -66,13 +63,7 @@ impl<C: AsyncFn(usize) -> Result<Connection, ClientError>> Members<C> {
 impl<C: AsyncFn(usize) -> Result<Connection, ClientError>> Source for Members<C> {
     async fn follow(&self, revision: i64) -> Result<(FollowStart, Chunks)> {
         let member = self.connect().await?;
-        let format = ballast_archive::FORMAT;
-        let call = async |channel| {
-            client(channel)
-                .follow(FollowRequest { revision, format })
-                .await
-        };
-        let mut responses = in_time(member.call(call)).await?.map_err(explain)?;
+        let mut responses = in_time(member.follow(revision)).await?.map_err(explain)?;
         let first = in_time(responses.message())
             .await?
             .map_err(|status| member.error(status))?;
@@ -90,7 +81,7 @@ impl<C: AsyncFn(usize) -> Result<Connection, ClientError>> Source for Members<C>
 
     async fn base(&self) -> Result<Base> {
         let member = self.connect().await?;
-        let call = async |channel| client(channel).base(BaseRequest {}).await;
+        let call = async |channel| archive_client(channel).base(BaseRequest {}).await;
         let mut responses = member.call(call).await.map_err(explain)?;
         let first = responses
             .message()
@@ -105,7 +96,7 @@ impl<C: AsyncFn(usize) -> Result<Connection, ClientError>> Source for Members<C>
         };
         let asked = Rc::clone(&member);
         let witness = async move {
-            let call = async |channel| client(channel).witness(request).await;
+            let call = async |channel| archive_client(channel).witness(request).await;
             Ok(asked.call_to_the_end(call).await?)
         };
         let blobs = responses
@@ -119,28 +110,19 @@ impl<C: AsyncFn(usize) -> Result<Connection, ClientError>> Source for Members<C>
 
     async fn revision(&self) -> Result<i64> {
         let member = self.connect().await?;
-        let call = async |channel| {
-            MaintenanceClient::new(channel)
-                .status(StatusRequest {})
-                .await
-        };
-        let status = in_time(member.call(call)).await??;
+        let status = in_time(member.status()).await??;
         Ok(status.header.unwrap_or_default().revision)
     }
 
     async fn report_loss(&self, request: ReportLossRequest) -> Result<ReportLossResponse> {
         let member = self.connect().await?;
-        let call = async |channel| client(channel).report_loss(request.clone()).await;
+        let call = async |channel| archive_client(channel).report_loss(request.clone()).await;
         Ok(in_time(member.call(call)).await??)
     }
 
     fn move_on(&self) {
         self.first.set(self.first.get().wrapping_add(1));
     }
-}
-
-fn client(channel: Channel) -> ArchiveClient<Channel> {
-    ArchiveClient::new(channel).max_decoding_message_size(usize::MAX)
 }
 
 async fn in_time<T>(work: impl Future<Output = T>) -> Result<T> {

@@ -24,8 +24,7 @@ use std::time::Duration;
 use ballast_api::ballast::v1::Mismatches;
 use ballast_api::ballastpeerpb as peerpb;
 use ballast_api::ballastpeerpb::peer_client::PeerClient;
-use ballast_api::etcdserverpb::maintenance_client::MaintenanceClient;
-use ballast_api::etcdserverpb::{Member, StatusRequest};
+use ballast_api::etcdserverpb::Member;
 use ballast_api::{ClusterId, MemberId};
 use ballast_storage::mvcc::{IncomingSnapshot, InstallOptions, Store};
 use ballast_storage::runner::Threads;
@@ -187,7 +186,7 @@ async fn replace(
         if applied.index < own_applied.index {
             continue;
         }
-        let file = config.data_dir.join("member/snapshot.received");
+        let file = data_dir.received_snapshot();
         let received = snapshot::receive(store, &file, parts).await;
         let mut received =
             received.map_err(|status| RebuildError::Snapshot(status.message().to_owned()))?;
@@ -313,12 +312,7 @@ async fn request_if_leader(
     leader: MemberId,
     connection: &Connection,
 ) -> Result<Option<Parts>, ClientError> {
-    let ask = async |channel| {
-        MaintenanceClient::new(channel)
-            .status(StatusRequest {})
-            .await
-    };
-    let header = connection.call(ask).await?.header.unwrap_or_default();
+    let header = connection.status().await?.header.unwrap_or_default();
     if header.member_id != leader.0 {
         return Ok(None);
     }

@@ -11,8 +11,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use ballast_api::ClusterId;
-use ballast_api::ballast::v1::archive_client::ArchiveClient;
-use ballast_api::ballast::v1::{BaseRequest, Chunk, FollowRequest, FollowResponse, FollowStart};
+use ballast_api::ballast::v1::{BaseRequest, Chunk, FollowResponse, FollowStart};
 use ballast_api::error::Error as EtcdError;
 use ballast_api::etcdserverpb::watch_client::WatchClient;
 use ballast_api::etcdserverpb::watch_request::RequestUnion;
@@ -29,7 +28,7 @@ use tonic::{Code, Streaming};
 
 use super::collect::{Collector, When};
 use super::{Question, Selection};
-use crate::client::{Channel, ClientError, Connection, FIRST_PAGE_KEYS};
+use crate::client::{ClientError, Connection, FIRST_PAGE_KEYS, archive_client};
 use crate::tools::archive::copy::create_private;
 use crate::tools::archive::scratch::check_room;
 use crate::tools::offline::snapshot_file;
@@ -313,10 +312,7 @@ impl<'a> Live<'a> {
 
     /// Opens the stream of all that comes after `revision`. The revision 0 means the present.
     async fn follow(&self, revision: i64) -> Result<(FollowStart, Streaming<FollowResponse>)> {
-        let format = ballast_archive::FORMAT;
-        let request = FollowRequest { revision, format };
-        let call = async |channel| archive_client(channel).follow(request).await;
-        let mut responses = self.member.call(call).await?;
+        let mut responses = self.member.follow(revision).await?;
         let start = self.next(&mut responses).await?.start;
         Ok((start.context(ENDED)?, responses))
     }
@@ -468,10 +464,6 @@ fn put_of(kv: KeyValue) -> Event {
         kv: Some(kv),
         ..Event::default()
     }
-}
-
-fn archive_client(channel: Channel) -> ArchiveClient<Channel> {
-    ArchiveClient::new(channel).max_decoding_message_size(usize::MAX)
 }
 
 /// Whether the user may not make the call, or the store does not implement it.

@@ -27,7 +27,7 @@ use crate::config::Config;
 use crate::config::data_dir::DIR_MODE;
 use crate::tools::migrate::mirror::Monitor;
 use crate::tools::migrate::mirror::links::{self, NewMember};
-use crate::tools::migrate::mirror::survey::{self, Survey};
+use crate::tools::migrate::mirror::survey::Survey;
 use crate::tools::migrate::rehearsal::{self, Clients, SCRATCH_PREFIX, Server, Stage, child};
 use crate::tools::offline::staging;
 
@@ -132,7 +132,8 @@ impl Reader {
 /// The move itself, which must reach the new member to complete its work, and then kube-apiserver.
 async fn readers(machine: &Machine) -> Result<Vec<Reader>> {
     let own_endpoint = machine.own_endpoint()?;
-    let has_auth = survey::has_auth(&own_endpoint.connect_from(0).await?).await?;
+    let own_member = own_endpoint.connect_from(0).await?;
+    let has_auth = own_member.auth_status().await?.enabled;
 
     let reader = |name, endpoints| Reader {
         name,

@@ -28,6 +28,7 @@ pub(super) mod write_block;
 
 use std::time::Duration;
 
+use anyhow::Result;
 use ballast_api::error::Error as EtcdError;
 
 use super::read_header;
@@ -44,6 +45,30 @@ pub(crate) use successor::{NewServer, Successor};
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// In a request, this stands for whichever revision is the source's newest.
 const CURRENT_REVISION: i64 = 0;
+
+/// Has `follow` work on one connection after another, and returns the first error that a new
+/// connection would not cure. `show` gets the errors before that one.
+async fn keep_following(
+    endpoints: &Endpoints,
+    mut follow: impl AsyncFnMut(&Connection) -> Result<!>,
+    show: impl Fn(&anyhow::Error),
+) -> anyhow::Error {
+    let mut failures = 0;
+    loop {
+        // Each attempt begins with another endpoint, because a member that accepts connections may
+        // still be of no use.
+        let attempt = async { follow(&connect_to_voter(endpoints, failures).await?).await };
+        let Err(error) = attempt.await;
+        if !is_transient(&error) {
+            return error;
+        }
+
+        tracing::warn!(%error, "failed to follow the mirror's source; reconnecting");
+        show(&error);
+        failures += 1;
+        tokio::time::sleep(RETRY_INTERVAL).await;
+    }
+}
 
 /// Whether a new connection may cure the error. One name can lead to a learner now, and to a voter
 /// the next time.

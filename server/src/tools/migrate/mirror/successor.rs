@@ -122,7 +122,7 @@ impl Successor {
         };
         let listeners = new.settings.urls(flags::LISTEN_CLIENT_URLS)?;
         ensure!(
-            listeners.iter().any(Url::is_secure) || !survey::has_auth(source).await?,
+            listeners.iter().any(Url::is_secure) || !source.auth_status().await?.enabled,
             "the source has authentication enabled, and the operator cannot log in to a store \
              without TLS: set spec.tls to {{mode: Enabled, plaintext: Allowed}}, which also serves \
              clients in plain text"
@@ -277,7 +277,7 @@ impl NewServer {
         }
         let clients = Clients {
             endpoints,
-            has_auth: survey::has_auth(source).await?,
+            has_auth: source.auth_status().await?.enabled,
         };
 
         // Root gives the copy to the server's user only during the cut-over. Until then that user

@@ -12,9 +12,8 @@ use std::time::Duration;
 use anyhow::{Result, bail, ensure};
 use ballast_api::MemberId;
 use ballast_api::error::Error as EtcdError;
-use ballast_api::etcdserverpb::auth_client::AuthClient;
 use ballast_api::etcdserverpb::cluster_client::ClusterClient;
-use ballast_api::etcdserverpb::{AuthStatusRequest, Member, MemberListRequest, StatusResponse};
+use ballast_api::etcdserverpb::{Member, MemberListRequest, StatusResponse};
 use futures::future::join_all;
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::net::{TcpStream, UnixStream, lookup_host};
@@ -23,7 +22,7 @@ use tokio::time::timeout;
 use super::journal::IdAndName;
 use super::{CURRENT_REVISION, Seal, read_header, write_block};
 use crate::client::{ClientError, Connection, Credentials, Endpoints};
-use crate::transport::net::url::{Scheme, Url};
+use crate::transport::net::url::Url;
 
 /// The first look at an endpoint has this long to connect, log in and get the status. A read that
 /// needs a quorum has as long.
@@ -259,13 +258,9 @@ impl<'a> Probe<'a> {
         }
     }
 
-    fn is_unix_socket(&self) -> bool {
-        matches!(self.url.scheme, Scheme::Unix | Scheme::Unixs)
-    }
-
     /// Adds the host's present addresses to the known ones. A failed lookup changes nothing.
     async fn resolve(&mut self, patience: Duration) {
-        if !self.is_unix_socket()
+        if self.url.host().is_some()
             && let Ok(Ok(found)) = timeout(patience, lookup_host(&self.url.address)).await
         {
             self.addresses.extend(found);
@@ -303,7 +298,8 @@ impl<'a> Probe<'a> {
     }
 
     async fn is_listening(&self) -> bool {
-        if self.is_unix_socket() {
+        // Only a Unix socket has no host.
+        if self.url.host().is_none() {
             return accepts(UnixStream::connect(&self.url.address)).await;
         }
         let attempts = self.addresses.iter().map(TcpStream::connect).map(accepts);
@@ -322,16 +318,6 @@ async fn accepts(connect: impl Future<Output = std::io::Result<impl AsyncRead + 
     let first_byte = timeout(PROXY_PATIENCE, stream.read_u8()).await;
     let was_closed = matches!(first_byte, Ok(Err(_)));
     !was_closed
-}
-
-/// Whether the store has authentication enabled.
-pub(crate) async fn has_auth(source: &Connection) -> Result<bool, ClientError> {
-    let call = async |channel| {
-        AuthClient::new(channel)
-            .auth_status(AuthStatusRequest {})
-            .await
-    };
-    Ok(source.call(call).await?.enabled)
 }
 
 /// Lists the members of a store in the order of their names. The store needs a quorum.

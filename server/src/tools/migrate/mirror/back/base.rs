@@ -10,9 +10,9 @@ use ballast_api::ballast::v1::{BaseRequest, BaseStart};
 use ballast_storage::space;
 
 use super::etcd_folder::EtcdFolder;
-use super::follower::{self, Follower};
+use super::follower::Follower;
 use super::{WayBack, proof};
-use crate::client::Connection;
+use crate::client::{Connection, archive_client};
 use crate::tools::migrate::export;
 use crate::tools::migrate::mirror::report::Check;
 use crate::tools::offline::snapshot_file;
@@ -100,7 +100,7 @@ async fn prove(
 
 /// Saves a snapshot of the store at `path`, and returns what the store says that it holds.
 async fn download(source: &Connection, cluster_id: &str, path: &Path) -> Result<BaseStart> {
-    let call = async |channel| follower::client(channel).base(BaseRequest {}).await;
+    let call = async |channel| archive_client(channel).base(BaseRequest {}).await;
     let mut responses = source.call(call).await?;
     let stream_error = |status| source.error(status);
     let first = responses.message().await.map_err(stream_error)?;

@@ -16,8 +16,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
-use ballast_api::ballast::v1::archive_client::ArchiveClient;
-use ballast_api::ballast::v1::{Chunk, FollowRequest, FollowResponse, FollowStart, Mark};
+use ballast_api::ballast::v1::{Chunk, FollowResponse, FollowStart, Mark};
 use ballast_api::etcdserverpb::{self as pb, InternalRaftRequest, request_op};
 use ballast_api::mvccpb::Event;
 use ballast_api::mvccpb::event::EventType;
@@ -30,7 +29,7 @@ use tempfile::SpooledTempFile;
 use tonic::{Code, Status, Streaming};
 
 use super::etcd_folder::{self, EtcdFolder};
-use crate::client::{Channel, ClientError, Connection};
+use crate::client::{ClientError, Connection};
 use crate::tools::migrate::mirror::Report;
 
 /// Transactions that wait for their mark go to a file when they exceed this size.
@@ -75,16 +74,9 @@ pub(super) struct Opened {
     responses: Streaming<FollowResponse>,
 }
 
-pub(super) fn client(channel: Channel) -> ArchiveClient<Channel> {
-    ArchiveClient::new(channel).max_decoding_message_size(usize::MAX)
-}
-
 /// Opens the stream of the revisions after `revision`, where 0 is the current one.
 pub(super) async fn open(source: &Connection, revision: i64) -> Result<Opened> {
-    let format = ballast_archive::FORMAT;
-    let request = FollowRequest { revision, format };
-    let call = async |channel| client(channel).follow(request).await;
-    let mut responses = match source.call(call).await {
+    let mut responses = match source.follow(revision).await {
         Err(ClientError::Call { endpoint, status }) if status.code() == Code::Unimplemented => {
             bail!("{endpoint} is etcd, or a release of Ballast without archives")
         }

@@ -23,15 +23,12 @@ use anyhow::{Context as _, Result, bail, ensure};
 use ballast_api::ClusterId;
 use ballast_storage::dirs;
 use ballast_text::mirror::Phase;
-use tokio::time::sleep;
 
 use super::cutover::{self, Cutover, Mirrored};
 use super::journal::{Journal, Step, switched_back};
-use super::log_folder;
 use super::report::{self, Check};
-use super::{
-    Monitor, Options, RETRY_INTERVAL, Report, Stop, connect_to_voter, decided, is_transient,
-};
+use super::{Monitor, Options, Report, Stop, connect_to_voter, decided, is_transient};
+use super::{keep_following, log_folder};
 use crate::client::{Connection, Endpoints};
 use crate::config::data_dir::{self, DIR_MODE};
 use crate::runtime::clock;
@@ -76,8 +73,10 @@ impl WayBack<'_> {
             self.create().await?;
         }
         let mut mirror = Mirror::open(self)?;
+        let follow = async |source: &Connection| mirror.follow(source).await;
+        let show = |error: &anyhow::Error| self.monitor.warn(error);
         tokio::select! {
-            error = mirror.follow_and_reconnect() => return Err(error),
+            error = keep_following(self.endpoints, follow, show) => return Err(error),
             () = stop => {}
         }
 
@@ -213,29 +212,11 @@ impl<'a> Mirror<'a> {
         })
     }
 
-    /// Returns the first error that a new connection would not cure.
-    async fn follow_and_reconnect(&mut self) -> anyhow::Error {
-        let mut failures = 0;
-        loop {
-            // After each failure the next endpoint is tried first.
-            let Err(error) = self.follow(failures).await;
-            if !is_transient(&error) {
-                return error;
-            }
-
-            tracing::warn!(%error, "failed to follow the mirror's source; reconnecting");
-            self.way_back.monitor.warn(&error);
-            failures += 1;
-            sleep(RETRY_INTERVAL).await;
-        }
-    }
-
-    /// Connects to the store, and keeps the copy current until something fails.
-    async fn follow(&mut self, first_endpoint: usize) -> Result<!> {
-        let source = connect_to_voter(self.way_back.endpoints, first_endpoint).await?;
+    /// Keeps the copy current over one connection, until something fails.
+    async fn follow(&mut self, source: &Connection) -> Result<!> {
         // A cut-over that was killed may have left its write block on the store.
-        cutover::abort(&Journal::new(&self.dir), &source, &self.report).await?;
-        let mut follower = self.become_current(&source).await?;
+        cutover::abort(&Journal::new(&self.dir), source, &self.report).await?;
+        let mut follower = self.become_current(source).await?;
 
         let mut last_base_at = clock::now();
         loop {
@@ -244,7 +225,7 @@ impl<'a> Mirror<'a> {
 
             let is_log_long = self.folder.as_ref().is_some_and(EtcdFolder::is_log_long);
             if is_log_long || (!is_exact && clock::now() - last_base_at >= BASE_INTERVAL_MIN) {
-                follower = self.replace_base(&source, Some(follower)).await?;
+                follower = self.replace_base(source, Some(follower)).await?;
                 last_base_at = clock::now();
             }
         }

@@ -19,7 +19,7 @@ use tonic::Status;
 
 use super::etcd_folder::{self, Point};
 use super::follower;
-use crate::client::{ClientError, Connection, Options};
+use crate::client::{ClientError, Connection, Options, archive_client};
 use crate::runtime::clock;
 use crate::tools::migrate::etcd_wal::FIRST_SEGMENT;
 use crate::tools::migrate::mirror::report::{self, Check};
@@ -101,7 +101,7 @@ async fn ask_witness(source: &Connection, point: Point) -> Result<WitnessRespons
         revision: point.revision,
         compact_revision: point.compact_revision,
     };
-    let call = async |channel| follower::client(channel).witness(request).await;
+    let call = async |channel| archive_client(channel).witness(request).await;
     match source.call(call).await {
         // A later proof can succeed, so this becomes an error that counts as transient.
         Err(error) if error.is(EtcdError::Compacted) => {

@@ -9,6 +9,7 @@ use ballast_api::etcdserverpb::watch_client::WatchClient;
 use ballast_api::etcdserverpb::watch_request::RequestUnion;
 use ballast_api::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use ballast_api::mvccpb::Event;
+use ballast_archive::segment::revision_of;
 use futures::{StreamExt as _, stream};
 use tonic::metadata::AsciiMetadataValue;
 use tonic::{Request, Status, Streaming};
@@ -114,8 +115,4 @@ impl Feed {
         self.events.extend(response.events);
         Ok(())
     }
-}
-
-fn revision_of(event: &Event) -> i64 {
-    event.kv.as_ref().map_or(0, |record| record.mod_revision)
 }

@@ -19,13 +19,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use ballast_text::mirror::Phase;
-use tokio::time::sleep;
 
 use super::cutover::{self, Cutover, Mirrored};
 use super::journal::{Journal, Step, switched_inward};
 use super::{
-    CURRENT_REVISION, Monitor, Options, RETRY_INTERVAL, Report, Stop, connect_to_voter, decided,
-    is_transient, read_header, report,
+    CURRENT_REVISION, Monitor, Options, Report, Stop, connect_to_voter, decided, keep_following,
+    read_header, report,
 };
 use crate::client::{Connection, Endpoints};
 use crate::config::data_dir::MIRRORING;
@@ -74,30 +73,16 @@ impl<'a> Inward<'a> {
         mirror: &mut Mirror<'_>,
         check_interval: Duration,
     ) -> anyhow::Error {
-        let mut failures = 0;
-        loop {
-            // Each attempt begins with another endpoint, because a member that accepts connections
-            // may still be of no use.
-            let attempt = async {
-                let source = connect_to_voter(self.endpoints, failures).await?;
-                follow(mirror, &source, check_interval).await
-            };
-            let Err(error) = attempt.await;
-            if !is_transient(&error) {
-                return error;
+        // While a cut-over's write block is left on the source, the monitor already shows that
+        // graver problem, and a lost connection must not replace it.
+        let journal = mirror.journal();
+        let show = |error: &anyhow::Error| {
+            if !journal.is_blocked().unwrap_or(false) {
+                self.monitor.warn(error);
             }
-
-            tracing::warn!(%error, "failed to follow the mirror's source; reconnecting");
-            // While a cut-over's write block is left on the source, the monitor already shows that
-            // graver problem, and a lost connection must not replace it.
-            let is_blocked = mirror.journal().is_blocked().unwrap_or(false);
-            if !is_blocked {
-                self.monitor.warn(&error);
-            }
-
-            failures += 1;
-            sleep(RETRY_INTERVAL).await;
-        }
+        };
+        let follow = async |source: &Connection| follow(mirror, source, check_interval).await;
+        keep_following(self.endpoints, follow, show).await
     }
 
     /// Makes the mirror the data directory of `target`. Returns the text to print for the user.

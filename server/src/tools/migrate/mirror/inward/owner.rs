@@ -19,7 +19,6 @@ use super::{Inward, switched_inward};
 use crate::client::ClientError;
 use crate::runtime::signals;
 use crate::tools::migrate::mirror::cutover::Cutover;
-use crate::tools::migrate::mirror::journal::Journal;
 use crate::tools::migrate::mirror::{Options, RETRY_INTERVAL, Report};
 use crate::tools::offline::target::Target;
 
@@ -85,7 +84,6 @@ impl Inward<'_> {
         let signal = signals::stop_signal()?;
         let mut copy = self.open_copy(target)?;
         let folder = copy.mirror.staging.path().to_owned();
-        let journal = Journal::new(&folder);
         let mut cutover = Cutover::new(folder, self.endpoints, options, self.monitor);
         let Err(error) = cutover.run(&mut copy).await else {
             return copy.publish().map(drop);
@@ -93,8 +91,7 @@ impl Inward<'_> {
 
         self.report_failure(&error);
         let lift_and_stay_up = async {
-            self.withdraw_until_lifted(&cutover, &journal, &copy.mirror.report)
-                .await?;
+            self.withdraw_until_lifted(&cutover, &copy.mirror).await?;
             std::future::pending().await
         };
         tokio::select! {
@@ -105,16 +102,11 @@ impl Inward<'_> {
 
     /// Keeps trying to lift the write block that a failed cut-over has left, as it does when the
     /// source has no quorum. Fails only if the journal cannot be read.
-    async fn withdraw_until_lifted(
-        self,
-        cutover: &Cutover<'_>,
-        journal: &Journal,
-        report: &Report,
-    ) -> Result<()> {
+    async fn withdraw_until_lifted(self, cutover: &Cutover<'_>, mirror: &Mirror<'_>) -> Result<()> {
         let why = "the cut-over failed, and its alarm is disarmed now";
-        while journal.is_blocked()? {
+        while mirror.journal().is_blocked()? {
             sleep(RETRY_INTERVAL).await;
-            if cutover.withdraw(report, why.into()).await.is_ok() {
+            if cutover.withdraw(&mirror.report, why.into()).await.is_ok() {
                 self.monitor.fail(why.into());
             }
         }

@@ -22,7 +22,6 @@ use ballast_storage::mvcc::{HashKv, RestoreOptions, Store, restore};
 use ballast_storage::schema::Table;
 use ballast_storage::space;
 use ballast_text::mirror::Phase;
-use pb::auth_client::AuthClient;
 use pb::lease_client::LeaseClient;
 use pb::maintenance_client::MaintenanceClient;
 use prost::Message as _;
@@ -461,12 +460,7 @@ async fn download(source: &Connection, dir: &Path) -> Result<BoltFile> {
 /// Asks whether the source's authentication is enabled, and for the revision of its users and
 /// roles. A source that lacks this call cannot be mirrored.
 async fn auth_state(source: &Connection) -> Result<AuthState> {
-    let call = async |channel| {
-        AuthClient::new(channel)
-            .auth_status(pb::AuthStatusRequest {})
-            .await
-    };
-    let status = match source.call(call).await {
+    let status = match source.auth_status().await {
         Err(ClientError::Call { status, .. }) if status.code() == Code::Unimplemented => {
             bail!(
                 "a mirror needs etcd 3.5 or later: stop an older etcd and use `ballast import`; \
