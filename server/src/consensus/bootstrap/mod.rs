@@ -35,6 +35,7 @@ use crate::config::discovery::Discovery;
 use crate::config::initial_cluster::{self, Members};
 use crate::consensus::peer::explain;
 use crate::consensus::peer::founders::awaits;
+use crate::consensus::peer::identity::MemberIdentity;
 use crate::runtime::clock;
 use crate::runtime::logging::Repeats;
 use crate::runtime::tasks::blocking;
@@ -177,13 +178,11 @@ async fn flushed(store: &Store) -> Result<(), StorageError> {
 }
 
 fn load_identity(store: &Store) -> Result<Option<Identity>, BootstrapError> {
-    let stored = store.table(Table::Meta)?;
-    let id = |name: &[u8]| {
-        let (_, value) = stored.iter().find(|(key, _)| key == name)?;
-        Some(u64::from_be_bytes(value.as_ref().try_into().ok()?))
-    };
-    let cluster_id = id(meta::CLUSTER_ID).map(ClusterId);
-    let Some((cluster_id, member_id)) = cluster_id.zip(id(meta::MEMBER_ID).map(MemberId)) else {
+    let Some(MemberIdentity {
+        cluster_id,
+        member_id,
+    }) = MemberIdentity::stored_in(store)?
+    else {
         return Ok(None);
     };
     let own = member_id.0.to_be_bytes();

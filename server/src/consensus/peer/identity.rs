@@ -13,6 +13,9 @@
 use std::sync::{Arc, OnceLock};
 
 use ballast_api::{ClusterId, MemberId};
+use ballast_storage::StorageError;
+use ballast_storage::mvcc::Store;
+use ballast_storage::schema::{Table, meta};
 use tonic::metadata::{Ascii, MetadataMap, MetadataValue};
 use tonic::service::Interceptor;
 use tonic::{Code, Request, Status};
@@ -35,6 +38,23 @@ pub(crate) const MEMBER_ID_MISMATCH: &str = "member ID mismatch";
 pub struct MemberIdentity {
     pub cluster_id: ClusterId,
     pub member_id: MemberId,
+}
+
+impl MemberIdentity {
+    /// Returns `None` for a database that belongs to no member yet.
+    pub(crate) fn stored_in(store: &Store) -> Result<Option<Self>, StorageError> {
+        let stored = store.table(Table::Meta)?;
+        let id = |name: &[u8]| {
+            let (_, value) = stored.iter().find(|(key, _)| key == name)?;
+            Some(u64::from_be_bytes(value.as_ref().try_into().ok()?))
+        };
+
+        let ids = id(meta::CLUSTER_ID).zip(id(meta::MEMBER_ID));
+        Ok(ids.map(|(cluster, member)| Self {
+            cluster_id: ClusterId(cluster),
+            member_id: MemberId(member),
+        }))
+    }
 }
 
 /// An interceptor that adds the cluster, sender and receiver ids to each request.

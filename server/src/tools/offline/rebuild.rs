@@ -17,18 +17,18 @@
 //! etcd has no such command: there a member is removed, its directory deleted, and a new member
 //! added.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ballast_api::MemberId;
 use ballast_api::ballast::v1::Mismatches;
 use ballast_api::ballastpeerpb as peerpb;
 use ballast_api::ballastpeerpb::peer_client::PeerClient;
 use ballast_api::etcdserverpb::Member;
-use ballast_api::{ClusterId, MemberId};
 use ballast_storage::mvcc::{IncomingSnapshot, InstallOptions, Store};
 use ballast_storage::runner::Threads;
-use ballast_storage::schema::{Table, meta};
+use ballast_storage::schema::Table;
 use ballast_storage::{LogPosition, StorageError};
 use ballast_text::mismatch::{advice, describe};
 use prost::Message as _;
@@ -142,7 +142,9 @@ async fn replace(
     tls: &Arc<Tls>,
     as_client: &impl AsClient,
 ) -> Result<LogPosition, RebuildError> {
-    let identity = identity(store, &config.data_dir)?;
+    let identity = MemberIdentity::stored_in(store)?.ok_or_else(|| RebuildError::NoIdentity {
+        path: config.data_dir.clone(),
+    })?;
     let mut others = Vec::new();
     let dial =
         Dial::new(Some(Arc::clone(tls)), config.election).bound_to(config.peer_local_address);
@@ -233,23 +235,6 @@ fn forget_verdicts(data_dir: &DataDir) -> Result<(), StorageError> {
     let path = data_dir.mismatches();
     mismatches::save(&path, &Mismatches::default())
         .map_err(|error| StorageError::io("remove", &path, error))
-}
-
-fn identity(store: &Store, path: &Path) -> Result<MemberIdentity, RebuildError> {
-    let stored = store.table(Table::Meta)?;
-    let id = |name: &[u8]| {
-        let (_, value) = stored.iter().find(|(key, _)| key == name)?;
-        Some(u64::from_be_bytes(value.as_ref().try_into().ok()?))
-    };
-    match (id(meta::CLUSTER_ID), id(meta::MEMBER_ID)) {
-        (Some(cluster_id), Some(member_id)) => Ok(MemberIdentity {
-            cluster_id: ClusterId(cluster_id),
-            member_id: MemberId(member_id),
-        }),
-        _ => Err(RebuildError::NoIdentity {
-            path: path.to_owned(),
-        }),
-    }
 }
 
 /// Requests a snapshot from each member in turn; only the leader accepts. Returns its ID too.
