@@ -6,19 +6,16 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use ballast_api::etcdserverpb as pb;
-use ballast_server::transport::dial::channel;
-use ballast_server::transport::net::url::Url;
 use parking_lot::Mutex;
 use pb::kv_client::KvClient;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tonic::Status;
-use tonic::transport::Channel;
+use tonic::transport::{Channel, Endpoint};
 
 use crate::churn;
 use crate::findings::Findings;
 use crate::history::{History, Reply, Request};
-use crate::member::Site;
 use crate::net;
 
 pub(crate) const KEY_PREFIX: &str = "k";
@@ -26,6 +23,9 @@ const KEYS: usize = 3;
 /// The longest pause between two requests of a client.
 const PAUSE_MILLIS_MAX: u64 = 80;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a client waits for a connection, and for the answer to a ping.
+const CONNECTION_TIMEOUT: Duration = Duration::from_secs(1);
+const PING_INTERVAL: Duration = Duration::from_millis(1250);
 
 /// The state that all clients of a run share.
 #[derive(Debug, Default)]
@@ -112,10 +112,14 @@ pub(crate) async fn run(
     Ok(())
 }
 
+/// Pings only during a call. As in etcd, a member disconnects an idle client that pings.
 pub(crate) fn connect(member: &str) -> Channel {
-    let url = Url::parse(&net::url(member)).unwrap();
-    let dial = net::dial(Arc::new(Site::new(0)), "client");
-    channel::open(&[url], &dial)
+    let endpoint = Endpoint::from_shared(net::url(member))
+        .unwrap()
+        .connect_timeout(CONNECTION_TIMEOUT)
+        .http2_keep_alive_interval(PING_INTERVAL)
+        .keep_alive_timeout(CONNECTION_TIMEOUT);
+    net::channel(&endpoint)
 }
 
 async fn send(client: &mut KvClient<Channel>, request: &Request) -> Result<Reply, Status> {

@@ -14,7 +14,9 @@ use ballast_server::transport::net::stream::Socket;
 use ballast_server::transport::net::url::Url;
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
+use tonic::transport::{Channel, Endpoint, Uri};
 use turmoil::net::{TcpListener, TcpStream};
 
 use crate::links;
@@ -105,6 +107,15 @@ pub(crate) fn dial(site: Arc<Site>, host: &str) -> Dial {
         network: Arc::new(Simulated { site, host }),
         ..Dial::new(None, election)
     }
+}
+
+/// A client's channel, which connects on first use.
+pub(crate) fn channel(endpoint: &Endpoint) -> Channel {
+    let connect = |uri: Uri| async move {
+        let address = uri.authority().unwrap().to_string();
+        TcpStream::connect(address).await.map(TokioIo::new)
+    };
+    endpoint.connect_with_connector_lazy(tower::service_fn(connect))
 }
 
 /// Listens on the present host, at the port of `url`.

@@ -30,7 +30,7 @@ const WAL_SEGMENT_BYTES: u64 = 64 << 10;
 const FLAGS: [&str; 2] = [
     // The default depends on the machine that runs the test.
     "--memory-bytes=1GiB",
-    // The clients connect as peers do, and ping as often.
+    // The clients ping often, so that they notice a lost connection within a short run.
     "--grpc-keepalive-min-time=1s",
 ];
 

@@ -12,14 +12,13 @@ use ballast_storage::mvcc::Store;
 use ballast_testkit::client::Client;
 use ballast_testkit::wait::eventually;
 use http::Uri;
-use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio_util::task::AbortOnDropHandle;
 use tonic::transport::Endpoint;
 use turmoil::net::TcpStream;
 
 pub(super) use super::server::Server;
-use crate::clock;
+use crate::{clock, net};
 
 /// sled has threads of its own, with which no run would repeat.
 pub(super) const OTHER_ENGINE: &str = "--storage-engine=redb";
@@ -37,14 +36,10 @@ pub(super) fn free_address(server: &Server) -> String {
 pub(super) fn client(server: &Server, timeout: Duration) -> Client {
     let address = server.endpoint();
     let endpoint = Endpoint::from_shared(format!("http://{address}")).unwrap();
-    let connect = tower::service_fn(move |_| {
-        let address = address.clone();
-        async move { TcpStream::connect(address.as_str()).await.map(TokioIo::new) }
-    });
 
     // turmoil completes a connection only when it is accepted, so only once the member is ready.
     let endpoint = endpoint.timeout(timeout).connect_timeout(timeout);
-    Client::over(endpoint.connect_with_connector_lazy(connect))
+    Client::over(net::channel(&endpoint))
 }
 
 /// Returns the status code and the body.

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use ballast_api::etcdserverpb as pb;
 use ballast_testkit::oracles::watch::{Response, Session};
-use hyper_util::rt::TokioIo;
 use pb::watch_client::WatchClient;
 use pb::watch_request::RequestUnion;
 use rand::RngExt;
@@ -14,9 +13,8 @@ use rand::seq::IndexedRandom;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::transport::{Channel, Endpoint, Uri};
+use tonic::transport::{Channel, Endpoint};
 use tonic::{Status, Streaming};
-use turmoil::net::TcpStream;
 
 use super::writer::{self, BUSY_KEYS, FLOOD_EVENT_BYTES};
 use super::{Client, SMALL_KEYS};
@@ -166,13 +164,8 @@ async fn use_stream(
 
 /// A connection of its own, which ends with its stream.
 fn connect(member: &str, window_bytes: u32) -> Channel {
-    let dial = |uri: Uri| async move {
-        let address = uri.authority().unwrap().to_string();
-        TcpStream::connect(address).await.map(TokioIo::new)
-    };
     let endpoint = Endpoint::from_shared(net::url(member)).unwrap();
-    let endpoint = endpoint.initial_stream_window_size(window_bytes);
-    endpoint.connect_with_connector_lazy(tower::service_fn(dial))
+    net::channel(&endpoint.initial_stream_window_size(window_bytes))
 }
 
 struct Stream {
