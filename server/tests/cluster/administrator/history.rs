@@ -6,6 +6,7 @@ use rand::seq::{IndexedRandom, SliceRandom};
 use super::world::{MANY_WRITES, World};
 
 const ORIGIN: &str = "member/db/origin";
+const LANDMARKS: &str = "member/landmarks";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Step {
@@ -89,7 +90,8 @@ impl World {
         self.judge().await;
     }
 
-    /// Data from before release 0.5.0 has no record of its origin, and never gets one.
+    /// Data from before release 0.5.0 has no record of its origin, and never gets one. Before
+    /// 0.4.0, it has no landmarks either.
     async fn forget_origins(&mut self) {
         self.write_at(0, MANY_WRITES).await;
 
@@ -100,7 +102,12 @@ impl World {
         }
         for machine in &mut self.machines {
             machine.stop().await;
-            std::fs::remove_file(machine.server.data_dir().join(ORIGIN)).unwrap();
+            let data_dir = machine.server.data_dir();
+            std::fs::remove_file(data_dir.join(ORIGIN)).unwrap();
+            if self.seed % 8 == 6 {
+                // A member may have stopped before it had stored any.
+                let _ = std::fs::remove_file(data_dir.join(LANDMARKS));
+            }
         }
         self.start_all();
         self.judge().await;
