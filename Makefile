@@ -266,9 +266,10 @@ soak: needs-node $(NEEDS_OPTIMISED_SERVER) ## a tenant's month on three members;
 		BALLAST_SOAK_DAYS=$(DAYS) BALLAST_SOAK_EVENTS=$(EVENTS) \
 		cargo test --workspace --locked --test operator_suites soak:: -- --ignored --nocapture
 
+# A seed gives the same trace in the optimised build, where it takes far less time.
 sim: packages ## simulate a cluster with SIM_SEEDS seeds, starting at a random one
 	BALLAST_SIM_SEEDS=$(SIM_SEEDS) cargo test --locked -p ballast-features -p ballast-server \
-		--test sim -- --nocapture
+		--config e2e/mixed-build.toml --test sim -- --nocapture
 
 .PHONY: sim-slow
 sim-slow: packages ## simulate slow disks, links and names for longer than `make test` does
