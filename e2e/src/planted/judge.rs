@@ -19,8 +19,8 @@ const DIFF_OPS: &str = "1000";
 const ARCHIVE_SEEDS: &str = "20";
 /// The administrator must catch a bug within this many histories, of which three restore in place.
 const ADMIN_HISTORIES: &str = "8";
-/// The simulation of slow members must catch a bug within this many seeds, as many as CI runs.
-const SLOW_SEEDS: &str = "24";
+/// The simulations of faults and of slow members must catch a bug within this many seeds.
+const SIMULATED_SEEDS: &str = "24";
 /// The simulated administrator must catch a bug within this many histories, or five minutes.
 const SIMULATED_ADMIN_SEEDS: &str = "64";
 /// The operator's simulation must catch a bug within this many histories, as CI plays them.
@@ -62,6 +62,7 @@ impl Judge {
         let place = match self.suite.as_str() {
             // Only the random histories: a scripted scenario knows where to look.
             "operator-sim" => seeded(["--test=sim", "random_histories", "history "])?,
+            "faults-sim" => seeded(["--test=sim", "the_cluster_stays_", "SEED="])?,
             "slow-sim" => seeded(["--test=sim", "a_slow_majority", "SEED="])?,
             "archive-seeds" => seeded(["--lib", "archive::tests::", "seed "])?,
             "administrator" => seeded(["--test=cluster", "administrator::a_few", "SEED="])?,
@@ -114,7 +115,7 @@ fn by_seeded_test(
 ) -> Result<Option<String>> {
     let sim_seeds = match filter {
         "an_administrators_" => SIMULATED_ADMIN_SEEDS,
-        _ => SLOW_SEEDS,
+        _ => SIMULATED_SEEDS,
     };
     let cargo_test = |argument: &str| {
         let mut command = Command::new("cargo");

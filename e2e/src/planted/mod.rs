@@ -6,8 +6,9 @@
 //! then a unified diff. SUITE is `diff`, `nemesis` or a suite of `e2e/tests`, and every named
 //! suite must catch the bug. An optional line `Faults: ...` selects the nemesis's faults. A bug in
 //! the operator's planner names only `operator-sim`, one in the archiver only `archive-seeds`, one
-//! that stops slow members only `slow-sim`, one in resumed watchers only `watch-seeds`, and one in
-//! the rules on wrong data only `administrator` or `administrator-sim`.
+//! that stops slow members only `slow-sim`, one in resumed watchers `watch-seeds`, and one in the
+//! rules on wrong data only `administrator` or `administrator-sim`. A bug in watches, compaction or
+//! leases also names `faults-sim`, the simulation with faults.
 //!
 //! Promises: the working tree is never patched. Each suite first runs without a patch, and its
 //! failures count only if it has passed there. The run fails if a patch does not apply or compile,
