@@ -10,6 +10,8 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use serde_json::{Value, json};
 
+use crate::data_set::DataSet;
+
 pub(crate) const PREFIX: &str = "/registry/pods/";
 /// The pods of one application.
 pub(crate) const REPLICAS: u64 = 30;
@@ -53,17 +55,37 @@ impl Pods {
         }
     }
 
-    pub(crate) fn count(&self) -> u64 {
+    /// A value of another size: the texts of these pods in a row, cut off after `bytes`.
+    pub(crate) fn joined(
+        &self,
+        mut numbers: impl Iterator<Item = u64>,
+        version: u64,
+        bytes: usize,
+    ) -> Bytes {
+        let mut value = Vec::with_capacity(bytes);
+        while value.len() < bytes
+            && let Some(number) = numbers.next()
+        {
+            let text = self.value(number, version);
+            value.extend_from_slice(&text[..text.len().min(bytes - value.len())]);
+        }
+        value.into()
+    }
+}
+
+impl DataSet for Pods {
+    const PREFIX: &str = PREFIX;
+
+    fn count(&self) -> u64 {
         (self.identifiers.len() / IDENTIFIER_BYTES) as u64
     }
 
-    pub(crate) fn key(number: u64) -> Bytes {
+    fn key(number: u64) -> Bytes {
         let application = number / REPLICAS;
         format!("{PREFIX}app-{application:06}/app-{application:06}-{number:08}").into()
     }
 
-    /// The value that a pod has after it was written `version` times before.
-    pub(crate) fn value(&self, number: u64, version: u64) -> Bytes {
+    fn value(&self, number: u64, version: u64) -> Bytes {
         let identifiers = &self.identifiers[number as usize * IDENTIFIER_BYTES..];
         let (uid, container_id) = identifiers[..IDENTIFIER_BYTES].split_at(UID.len());
         let texts = [
@@ -83,26 +105,9 @@ impl Pods {
         }
         value.into()
     }
-
-    /// A value of another size: the texts of these pods in a row, cut off after `bytes`.
-    pub(crate) fn joined(
-        &self,
-        mut numbers: impl Iterator<Item = u64>,
-        version: u64,
-        bytes: usize,
-    ) -> Bytes {
-        let mut value = Vec::with_capacity(bytes);
-        while value.len() < bytes
-            && let Some(number) = numbers.next()
-        {
-            let text = self.value(number, version);
-            value.extend_from_slice(&text[..text.len().min(bytes - value.len())]);
-        }
-        value.into()
-    }
 }
 
-fn hex(random: &mut StdRng, digits: usize) -> String {
+pub(crate) fn hex(random: &mut StdRng, digits: usize) -> String {
     let mut text = String::new();
     while text.len() < digits {
         write!(text, "{:016x}", random.random::<u64>()).expect("a string takes any text");

@@ -4,12 +4,13 @@
 //! ordinary load, saturated load, lists and maintenance, each with some ten thousand requests: a
 //! far larger part would make the others look rare too.
 //!
-//! Promises: it needs no root, no Go and no program besides the server, and installs nothing.
+//! Promises: it needs no root, no Go and no program besides the server, and installs nothing. Its
+//! keys, sizes and seeds are not those of any benchmark, so the results hold for other loads too.
 
 use anyhow::{Context as _, Result};
 use ballast_api::etcdserverpb as pb;
 use ballast_e2e::load::closed_loop;
-use ballast_e2e::load::requests::{get, key, random_bytes};
+use ballast_e2e::load::requests::get;
 use ballast_e2e::progress::say;
 use ballast_e2e::servers::members::{Members, Setup};
 use ballast_e2e::servers::store_server::{Client, Program};
@@ -17,34 +18,39 @@ use tokio::runtime::Runtime;
 use tokio_stream::StreamExt as _;
 
 use crate::compare::{Steps, long_operations, objects};
+use crate::data_set::DataSet as _;
+use crate::documents::Documents;
 use crate::nodes;
 
-const PREFIX: &str = "/registry/secrets/ns/";
-const KEYS: u64 = 1_000;
-const VALUE_BYTES: usize = 256;
+/// The keys of the saturated puts.
+const KEYS: u64 = 1_300;
 /// The requests of each kind in a saturated load.
 const REQUESTS: u64 = 15_000;
 const CONNECTIONS: usize = 30;
-/// The share of the row `long-operations` that runs.
-const LONG_OPERATIONS_DIVIDE: u64 = 10;
+const WATCHED_PUTS: u64 = 700;
+/// The keys that are listed and maintained.
+const STORED_KEYS: u64 = 11_000;
+const LISTS: [(&str, i64); 2] = [("small pages", 230), ("large pages", 3_100)];
 
 pub(crate) fn run() -> Result<()> {
     let server = Program::under_test()?;
 
-    say("ordinary load on three members");
-    nodes::play_ordinary_load(&server)?;
-
+    // The quickest parts come first, so that a machine that cannot train says so soon.
     Runtime::new()?.block_on(async {
         say("saturated load on three members");
         saturate(&server).await?;
 
         say("saturated transactions and many watchers on one member");
-        objects::run(&server, &[], 1).await?;
+        objects::run_on(&Documents::new(REQUESTS), WATCHED_PUTS, &server, &[]).await?;
 
         say("lists and maintenance");
-        let operations = long_operations::run(&server, &[], Steps::All, LONG_OPERATIONS_DIVIDE);
-        Box::pin(operations).await.map(drop)
-    })
+        let stored = Documents::new(STORED_KEYS);
+        let operations = long_operations::run_on(&stored, LISTS, &server, &[], Steps::All);
+        Box::pin(operations).await
+    })?;
+
+    say("ordinary load on three members");
+    nodes::play_ordinary_load(&server)
 }
 
 /// Sends puts, gets and renewals of a lease to all members, as fast as they answer.
@@ -54,10 +60,11 @@ async fn saturate(server: &Program) -> Result<()> {
         .map(|number| members.client(number % members.all.len()))
         .collect::<Result<_>>()?;
 
+    let documents = Documents::new(KEYS);
     let put = async |mut client: Client, number: u64| {
         let request = pb::PutRequest {
-            key: key(PREFIX, number % KEYS),
-            value: random_bytes(VALUE_BYTES),
+            key: Documents::key(number % KEYS),
+            value: documents.value(number % KEYS, number / KEYS),
             ..Default::default()
         };
         Ok(client.kv.put(request).await.map(drop)?)
@@ -68,7 +75,7 @@ async fn saturate(server: &Program) -> Result<()> {
     let read = async |mut client: Client, number: u64| {
         let request = pb::RangeRequest {
             serializable: number.is_multiple_of(3),
-            ..get(key(PREFIX, number % (2 * KEYS)))
+            ..get(Documents::key(number % (2 * KEYS)))
         };
         Ok(client.kv.range(request).await.map(drop)?)
     };

@@ -16,6 +16,7 @@ use futures::future::try_join_all;
 
 use super::long_operations::STEP_TIMEOUT;
 use crate::cost::{ThreadTime, ThreadTimes};
+use crate::data_set::DataSet as _;
 use crate::deployed::{Endpoints, Store, Watcher};
 use crate::pods::{PREFIX, Pods, REPLICAS};
 use crate::table::{Metric, Results, Samples, figure};

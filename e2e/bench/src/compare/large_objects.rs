@@ -17,6 +17,7 @@ use tokio::time::{sleep_until, timeout};
 
 use super::long_operations::{STEP_TIMEOUT, connect};
 use crate::cost::database_mib;
+use crate::data_set::DataSet as _;
 use crate::deployed;
 use crate::pods::Pods;
 use crate::table::{Metric, Results, Samples};

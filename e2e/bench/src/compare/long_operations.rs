@@ -4,7 +4,10 @@
 //!
 //! Not here: what these operations cost other clients (`kube.rs`, `learner.rs`, `latency.rs`).
 
+use std::fs::File;
+use std::io::Write as _;
 use std::ops::Range;
+use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
@@ -15,13 +18,14 @@ use ballast_e2e::host::{command, tools};
 use ballast_e2e::load::closed_loop;
 use ballast_e2e::load::requests::{compact, defragment, snapshot};
 use ballast_e2e::servers::members::Members;
-use ballast_e2e::servers::store_server::{Client, Program, StoreServer, etcdctl};
+use ballast_e2e::servers::store_server::{Client, Program, StoreServer};
 use ballast_e2e::wait;
 use tokio_stream::StreamExt as _;
 
 use super::Steps;
 use crate::cost::{Cost, MIB, database_mib, settle};
-use crate::pods::{PREFIX, Pods};
+use crate::data_set::DataSet;
+use crate::pods::Pods;
 use crate::table::{Metric, Results, Samples};
 use crate::{deployed, page_cache};
 
@@ -43,8 +47,8 @@ One member holds 100,000 pods of 4 KB, and does one thing at a time.
   may wait 7 s for a request to time out, which makes the ratio better than the transfer is.";
 
 const PODS: u64 = 100_000;
-pub(super) const WRITES_PER_POD: u64 = 3;
-/// A prime, so that its multiples visit every pod once.
+pub(super) const WRITES_PER_OBJECT: u64 = 3;
+/// A prime, so that its multiples visit every object once.
 const STRIDE: u64 = 104_729;
 const CONNECTIONS: usize = 8;
 pub(super) const QUOTA: &str = "--quota-backend-bytes=8589934592";
@@ -53,19 +57,32 @@ pub(super) const STEP_TIMEOUT: Duration = Duration::from_mins(5);
 const PUT_INTERVAL: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Runs the steps on one member.
-pub(crate) async fn run(
+/// Runs the row.
+pub(super) async fn run(
     program: &Program,
     flags: &[&str],
     steps: Steps,
     divide: u64,
 ) -> Result<Results> {
+    let pods = Pods::new((PODS / divide).max(1_000));
+    let lists = [("long-list-500", 500), ("long-list-10000", 10_000)];
+    Box::pin(run_on(&pods, lists, program, flags, steps)).await
+}
+
+/// Runs the steps on one member. Each of `lists` has a name, and the number of keys in a page.
+pub(crate) async fn run_on<Objects: DataSet>(
+    objects: &Objects,
+    lists: [(&'static str, i64); 2],
+    program: &Program,
+    flags: &[&str],
+    steps: Steps,
+) -> Result<Results> {
     let mut members = Members::start(deployed::setup(program, flags), 1).await?;
-    let pods = (PODS / divide).max(1_000);
+    let stored = Stored::of(objects);
     let mut results = Results::new();
 
     let server = &mut members.all[0].server;
-    results.push(("long-fill", timed(server, fill(server, pods)).await?));
+    results.push(("long-fill", timed(server, fill(server, objects)).await?));
     settle(server).await?;
 
     let cached = page_cache::lock(&[server.data_dir()]).await;
@@ -73,13 +90,16 @@ pub(crate) async fn run(
 
     let client = server.client()?;
     let revision = client.current_revision().await?;
-    if steps == Steps::All {
-        for (name, limit) in [("long-list-500", 500), ("long-list-10000", 10_000)] {
-            results.push((name, timed(server, list(&client, pods, limit)).await?));
+    if steps != Steps::Maintenance {
+        for (name, limit) in lists {
+            results.push((name, timed(server, list(&client, stored, limit)).await?));
         }
-        let streamed = timed(server, list_by_stream(&client, pods)).await?;
+        let streamed = timed(server, list_by_stream(&client, stored)).await?;
         results.push(("long-list-stream", streamed));
-        let watched = timed(server, watch(&client, revision, pods)).await?;
+        if steps == Steps::Lists {
+            return Ok(results);
+        }
+        let watched = timed(server, watch(&client, stored, revision)).await?;
         results.push(("long-watch", watched));
     }
 
@@ -100,9 +120,42 @@ pub(crate) async fn run(
     let _cached = page_cache::lock(&[server.data_dir()]).await;
     results.push(("long-hash", timed(server, hash(&client)).await?));
     results.push(("long-snapshot", download(server, &client).await?));
-    results.push(("long-restore", restore(server, pods).await?));
-    results.push(("long-learner", add_learner(&mut members, pods).await?));
+    results.push(("long-restore", restore(server, stored).await?));
+    results.push(("long-learner", add_learner(&mut members, stored).await?));
     Ok(results)
+}
+
+/// What a member holds after a [`fill`].
+#[derive(Clone, Copy)]
+pub(super) struct Stored {
+    prefix: &'static str,
+    count: u64,
+}
+
+impl Stored {
+    pub(super) fn of<Objects: DataSet>(objects: &Objects) -> Self {
+        Self {
+            prefix: Objects::PREFIX,
+            count: objects.count(),
+        }
+    }
+
+    fn range(self) -> pb::RangeRequest {
+        pb::RangeRequest {
+            key: self.prefix.into(),
+            range_end: prefix_end(self.prefix.as_bytes()),
+            ..Default::default()
+        }
+    }
+
+    fn check_listed(self, listed: u64) -> Result<()> {
+        let count = self.count;
+        ensure!(
+            listed == count,
+            "the list holds {listed} objects of {count}"
+        );
+        Ok(())
+    }
 }
 
 /// The time that `work` takes, and the CPU time of the server meanwhile.
@@ -119,14 +172,10 @@ pub(super) async fn timed(
     Ok(samples)
 }
 
-/// Writes each of `count` pods three times.
-pub(super) async fn fill(server: &StoreServer, count: u64) -> Result<()> {
-    write_pods(
-        &connect(server)?,
-        &Pods::new(count),
-        0..WRITES_PER_POD * count,
-    )
-    .await
+/// Writes each object three times.
+pub(super) async fn fill(server: &StoreServer, objects: &impl DataSet) -> Result<()> {
+    let writes = WRITES_PER_OBJECT * objects.count();
+    write_objects(&connect(server)?, objects, 0..writes).await
 }
 
 pub(super) fn connect(server: &StoreServer) -> Result<Vec<Client>> {
@@ -134,14 +183,18 @@ pub(super) fn connect(server: &StoreServer) -> Result<Vec<Client>> {
 }
 
 /// Sends the writes of a fill that have these numbers.
-pub(super) async fn write_pods(clients: &[Client], pods: &Pods, writes: Range<u64>) -> Result<()> {
-    let count = pods.count();
+pub(super) async fn write_objects<Objects: DataSet>(
+    clients: &[Client],
+    objects: &Objects,
+    writes: Range<u64>,
+) -> Result<()> {
+    let count = objects.count();
     let write = |mut client: Client, offset: u64| {
         let write = writes.start + offset;
         let number = write * STRIDE % count;
         let request = pb::PutRequest {
-            key: Pods::key(number),
-            value: pods.value(number, write / count),
+            key: Objects::key(number),
+            value: objects.value(number, write / count),
             ..Default::default()
         };
         async move { Ok(client.kv.put(request).await.map(drop)?) }
@@ -161,27 +214,18 @@ async fn restart(server: &mut StoreServer) -> Result<Samples> {
     ))
 }
 
-fn all_pods() -> pb::RangeRequest {
-    pb::RangeRequest {
-        key: PREFIX.into(),
-        range_end: prefix_end(PREFIX.as_bytes()),
-        ..Default::default()
-    }
-}
-
 /// Lists as kube-apiserver does: each page is at the revision of the first.
-async fn list(client: &Client, pods: u64, limit: i64) -> Result<()> {
+async fn list(client: &Client, stored: Stored, limit: i64) -> Result<()> {
     let mut request = pb::RangeRequest {
         limit,
-        ..all_pods()
+        ..stored.range()
     };
     let mut listed = 0;
     loop {
         let page = client.kv.clone().range(request.clone()).await?.into_inner();
         listed += page.kvs.len() as u64;
         if !page.more {
-            ensure!(listed == pods, "the list holds {listed} pods of {pods}");
-            return Ok(());
+            return stored.check_listed(listed);
         }
 
         let last = page.kvs.last().context("a page is empty")?;
@@ -190,27 +234,27 @@ async fn list(client: &Client, pods: u64, limit: i64) -> Result<()> {
     }
 }
 
-async fn list_by_stream(client: &Client, pods: u64) -> Result<()> {
+async fn list_by_stream(client: &Client, stored: Stored) -> Result<()> {
     let mut parts = client
         .kv
         .clone()
-        .range_stream(all_pods())
+        .range_stream(stored.range())
         .await?
         .into_inner();
     let mut listed = 0;
     while let Some(part) = parts.message().await? {
         listed += part.range_response.context("a part is empty")?.kvs.len() as u64;
     }
-    ensure!(listed == pods, "the stream holds {listed} pods of {pods}");
-    Ok(())
+    stored.check_listed(listed)
 }
 
-/// Receives the last `events` events, which end at `revision`.
-async fn watch(client: &Client, revision: i64, events: u64) -> Result<()> {
-    let mut next = revision - i64::try_from(events)? + 1;
+/// Receives the last event of each object. Those end at `revision`.
+async fn watch(client: &Client, stored: Stored, revision: i64) -> Result<()> {
+    let mut next = revision - i64::try_from(stored.count)? + 1;
+    let pb::RangeRequest { key, range_end, .. } = stored.range();
     let create = pb::WatchCreateRequest {
-        key: PREFIX.into(),
-        range_end: prefix_end(PREFIX.as_bytes()),
+        key,
+        range_end,
         start_revision: next,
         prev_kv: true,
         ..Default::default()
@@ -252,9 +296,18 @@ pub(super) async fn download(server: &StoreServer, client: &Client) -> Result<Sa
     Ok(samples)
 }
 
-async fn restore(server: &StoreServer, pods: u64) -> Result<Samples> {
+async fn save_snapshot(mut client: Client, path: &Path) -> Result<()> {
+    let saving = client.maintenance.snapshot(pb::SnapshotRequest {});
+    let (mut chunks, mut file) = (saving.await?.into_inner(), File::create(path)?);
+    while let Some(chunk) = chunks.message().await? {
+        file.write_all(&chunk.blob)?;
+    }
+    Ok(file.sync_all()?)
+}
+
+async fn restore(server: &StoreServer, stored: Stored) -> Result<Samples> {
     let (program, snapshot) = (server.program(), server.folder().join("snapshot.db"));
-    etcdctl(server, &["snapshot", "save", "snapshot.db"], "")?.ok()?;
+    save_snapshot(server.client()?, &snapshot).await?;
 
     let restored = StoreServer::prepare(program, &[QUOTA])?;
     let tool = if program.is_etcd() {
@@ -267,34 +320,34 @@ async fn restore(server: &StoreServer, pods: u64) -> Result<Samples> {
         .args(["snapshot", "restore"])
         .arg(snapshot)
         .args(restored.restore_flags());
-    restore_and_start(restoring, restored, pods).await
+    restore_and_start(restoring, restored, stored).await
 }
 
-/// The time for `restoring` to create the data of `member`, and for that to serve all pods.
+/// The time for `restoring` to create the data of `member`, and for that to serve all objects.
 pub(super) async fn restore_and_start(
     mut restoring: Command,
     mut member: StoreServer,
-    pods: u64,
+    stored: Stored,
 ) -> Result<Samples> {
     let started = wait::now();
     tokio::task::spawn_blocking(move || command::stdout(&mut restoring)).await??;
     member.spawn()?;
     member.wait_ready(STEP_TIMEOUT).await?;
-    let served = tokio::time::timeout(STEP_TIMEOUT, wait_for_pods(member.client()?, pods));
-    served.await.context("the restored member lacks pods")?;
+    let served = tokio::time::timeout(STEP_TIMEOUT, wait_for_all(member.client()?, stored));
+    served.await.context("the restored member lacks objects")?;
     Ok(Samples::of(
         Metric::Seconds,
         started.elapsed().as_secs_f64(),
     ))
 }
 
-async fn add_learner(members: &mut Members, pods: u64) -> Result<Samples> {
+async fn add_learner(members: &mut Members, stored: Stored) -> Result<Samples> {
     let index = members.add_unstarted(true).await?;
     let started = wait::now();
     members.all[index].server.spawn()?;
 
     let (leader, learner) = (members.client(0)?, members.client(index)?);
-    let caught_up = tokio::time::timeout(STEP_TIMEOUT, wait_for_pods(learner, pods));
+    let caught_up = tokio::time::timeout(STEP_TIMEOUT, wait_for_all(learner, stored));
     tokio::select! {
         failed = keep_writing(leader) => failed?,
         in_time = caught_up => in_time.context("the learner does not catch up")?,
@@ -318,16 +371,16 @@ async fn keep_writing(mut leader: Client) -> Result<()> {
     }
 }
 
-async fn wait_for_pods(mut member: Client, pods: u64) {
+async fn wait_for_all(mut member: Client, stored: Stored) {
     let counting = pb::RangeRequest {
         serializable: true,
         count_only: true,
-        ..all_pods()
+        ..stored.range()
     };
-    // The count alone is not enough, because the first third of the history has all pods too.
+    // The count alone is not enough, because the first third of the history has all keys too.
     let has_all = |response: pb::RangeResponse| {
         let revision = response.header.unwrap_or_default().revision;
-        response.count as u64 == pods && revision as u64 > WRITES_PER_POD * pods
+        response.count as u64 == stored.count && revision as u64 > WRITES_PER_OBJECT * stored.count
     };
 
     loop {

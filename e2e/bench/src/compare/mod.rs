@@ -82,6 +82,8 @@ pub(crate) struct Args {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Steps {
     All,
+    /// In `long-operations`, only the lists after the fill.
+    Lists,
     /// After the fill, only the compaction and the defragmentation.
     Maintenance,
 }

@@ -16,9 +16,11 @@ use ballast_e2e::load::requests::{
 use ballast_e2e::load::{closed_loop, milliseconds, quantile};
 use ballast_e2e::servers::store_server::{Client, Program, StoreServer};
 use ballast_e2e::wait;
+use bytes::Bytes;
 use tokio_stream::StreamExt as _;
 
 use crate::cost::Cost;
+use crate::data_set::DataSet;
 use crate::deployed;
 use crate::table::{Metric, Results, Samples};
 
@@ -30,7 +32,6 @@ Requests as kube-apiserver sends them, with random values of 1 KiB.
 - `kube-watch`: 100 prefix watchers with `prev_kv` receive 1,000 puts at 200 a second, and request
   progress every 100 ms. Throughput and latency are of events; CPU is per 1,000 puts.";
 
-const PREFIX: &str = "/registry/configmaps/ns/";
 const OBJECTS: u64 = 20_000;
 const CONNECTIONS: usize = 8;
 /// Watchers of the whole prefix, a stream each.
@@ -41,45 +42,86 @@ const WATCH_PUTS: u64 = 1_000;
 /// How long to wait for events after the last put.
 const EVENTS_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// So many objects, with random values of 1 KiB.
+struct ConfigMaps(u64);
+
+impl DataSet for ConfigMaps {
+    const PREFIX: &str = "/registry/configmaps/ns/";
+
+    fn count(&self) -> u64 {
+        self.0
+    }
+
+    fn key(number: u64) -> Bytes {
+        key(Self::PREFIX, number)
+    }
+
+    fn value(&self, _number: u64, _version: u64) -> Bytes {
+        value()
+    }
+}
+
 /// Runs the row `objects` on one server.
-pub(crate) async fn run(program: &Program, flags: &[&str], divide: u64) -> Result<Results> {
+pub(super) async fn run(program: &Program, flags: &[&str], divide: u64) -> Result<Results> {
+    let objects = ConfigMaps((OBJECTS / divide).max(100));
+    run_on(&objects, (WATCH_PUTS / divide).max(20), program, flags).await
+}
+
+/// Creates and updates each object, and then has the watchers receive `watched_puts`.
+pub(crate) async fn run_on(
+    objects: &impl DataSet,
+    watched_puts: u64,
+    program: &Program,
+    flags: &[&str],
+) -> Result<Results> {
     let server = deployed::single_member(program, flags).await?;
     let clients = (0..CONNECTIONS)
         .map(|_| server.client())
         .collect::<Result<Vec<_>>>()?;
-    let objects = (OBJECTS / divide).max(100);
+    let count = objects.count();
     // The mod revision of each object, or 0 before it is created.
-    let revisions: Arc<Vec<AtomicI64>> = Arc::new((0..objects).map(|_| 0.into()).collect());
+    let revisions: Vec<AtomicI64> = (0..count).map(|_| 0.into()).collect();
     let mut results: Results = Vec::new();
-    for name in ["kube-create", "kube-update"] {
+    for (version, name) in (0..).zip(["kube-create", "kube-update"]) {
         let before = Cost::of(server.pid()?)?;
         let started = wait::now();
-        let times = closed_loop(&clients, objects, |client, n| {
-            write(client, n, Arc::clone(&revisions))
+        let times = closed_loop(&clients, count, |client, number| {
+            write(
+                client,
+                objects,
+                number,
+                version,
+                &revisions[number as usize],
+            )
         })
         .await
         .context(name)?;
         let took = started.elapsed().as_secs_f64();
         let after = Cost::of(server.pid()?)?;
-        let mut samples = Samples::of(Metric::Throughput, objects as f64 / took);
+        let mut samples = Samples::of(Metric::Throughput, count as f64 / took);
         samples.set(Metric::P50, milliseconds(quantile(&times, 0.5)));
         samples.set(Metric::P99, milliseconds(quantile(&times, 0.99)));
-        samples.set_costs(before, after, objects, true);
+        samples.set_costs(before, after, count, true);
         results.push((name, samples));
     }
-    let puts = (WATCH_PUTS / divide).max(20);
-    results.push(("kube-watch", watch(&server, &clients[0], puts).await?));
+    let watched = watch(&server, &clients[0], objects, watched_puts).await?;
+    results.push(("kube-watch", watched));
     Ok(results)
 }
 
 /// Writes an object on the condition that its mod revision is unchanged.
-async fn write(client: Client, n: u64, revisions: Arc<Vec<AtomicI64>>) -> Result<()> {
-    let seen = &revisions[n as usize];
-    let change = put(key(PREFIX, n), value());
-    let request = if_unchanged(key(PREFIX, n), seen.load(Ordering::Relaxed), change);
+async fn write<Objects: DataSet>(
+    client: Client,
+    objects: &Objects,
+    number: u64,
+    version: u64,
+    seen: &AtomicI64,
+) -> Result<()> {
+    let change = put(Objects::key(number), objects.value(number, version));
+    let request = if_unchanged(Objects::key(number), seen.load(Ordering::Relaxed), change);
     let response = client.kv.clone().txn(request).await?.into_inner();
     if !response.succeeded {
-        bail!("object {n} has an unexpected mod revision");
+        bail!("object {number} has an unexpected mod revision");
     }
     let header = response.header.context("no response header")?;
     seen.store(header.revision, Ordering::Relaxed);
@@ -94,7 +136,12 @@ struct Received {
 }
 
 /// Times the delivery of paced puts to prefix watchers that set `prev_kv` and request progress.
-async fn watch(server: &StoreServer, writer: &Client, puts: u64) -> Result<Samples> {
+async fn watch<Objects: DataSet>(
+    server: &StoreServer,
+    writer: &Client,
+    objects: &Objects,
+    puts: u64,
+) -> Result<Samples> {
     let clients = (0..WATCH_CONNECTIONS)
         .map(|_| server.client())
         .collect::<Result<Vec<_>>>()?;
@@ -104,7 +151,7 @@ async fn watch(server: &StoreServer, writer: &Client, puts: u64) -> Result<Sampl
         .map(|n| {
             let client = clients[n % clients.len()].clone();
             let created = Arc::clone(&created);
-            tokio::spawn(watch_one(client, epoch, puts, created))
+            tokio::spawn(watch_one(client, Objects::PREFIX, epoch, puts, created))
         })
         .collect();
     created.wait().await;
@@ -114,10 +161,10 @@ async fn watch(server: &StoreServer, writer: &Client, puts: u64) -> Result<Sampl
     for n in 0..puts {
         let due = started + WATCH_PUT_INTERVAL * n as u32;
         tokio::time::sleep_until(due.into()).await;
-        let mut bytes = value().to_vec();
+        let mut bytes = objects.value(n % 20, n).to_vec();
         bytes[..8].copy_from_slice(&nanoseconds(epoch, due).to_be_bytes());
         let request = PutRequest {
-            key: key(PREFIX, n % 20),
+            key: Objects::key(n % 20),
             value: bytes.into(),
             ..PutRequest::default()
         };
@@ -149,12 +196,13 @@ async fn watch(server: &StoreServer, writer: &Client, puts: u64) -> Result<Sampl
 
 async fn watch_one(
     client: Client,
+    prefix: &str,
     epoch: Instant,
     puts: u64,
     created: Arc<tokio::sync::Barrier>,
 ) -> Result<Received> {
     let (requests, receiver) = tokio::sync::mpsc::channel(4);
-    requests.send(watch_prefix(PREFIX)).await?;
+    requests.send(watch_prefix(prefix)).await?;
     let stream = tokio_stream::wrappers::ReceiverStream::new(receiver);
     let mut stream = client.watch.clone().watch(stream).await?.into_inner();
     let first = stream.next().await.context("the stream ended")??;

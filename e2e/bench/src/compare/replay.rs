@@ -8,8 +8,9 @@ use ballast_e2e::servers::archiver::Archive;
 use ballast_e2e::servers::store_server::{Program, StoreServer};
 use ballast_e2e::wait;
 
-use super::long_operations::{QUOTA, fill, restore_and_start};
+use super::long_operations::{QUOTA, Stored, fill, restore_and_start};
 use crate::archive::far_bucket::FarBucket;
+use crate::pods::Pods;
 use crate::table::{Metric, Results, Samples};
 
 pub(crate) const ROW: &str = "replay";
@@ -27,7 +28,8 @@ pub(crate) async fn run(program: &Program, flags: &[&str], divide: u64) -> Resul
     if program.is_etcd() {
         return Ok(Results::new());
     }
-    let (pods, folder) = ((PODS / divide).max(1_000), tempfile::tempdir()?);
+    let pods = Pods::new((PODS / divide).max(1_000));
+    let folder = tempfile::tempdir()?;
     let mut near = Archive::in_directory(folder.path())?;
     near.program.clone_from(&program.path);
 
@@ -35,7 +37,7 @@ pub(crate) async fn run(program: &Program, flags: &[&str], divide: u64) -> Resul
     let mut archiver = near.start(&member.endpoint(), &["--no-proofs"])?;
     archiver.wait_for_revision(1).await?;
     let started = wait::now();
-    fill(&member, pods).await?;
+    fill(&member, &pods).await?;
     let written = Samples::of(Metric::Seconds, started.elapsed().as_secs_f64());
     archiver
         .wait_for_revision(member.client()?.current_revision().await?)
@@ -51,7 +53,8 @@ pub(crate) async fn run(program: &Program, flags: &[&str], divide: u64) -> Resul
     for (name, archive) in [("replay-folder", near), ("replay-far", far)] {
         let restored = StoreServer::prepare(program, &[QUOTA])?;
         let restoring = archive.restore_command(&restored);
-        results.push((name, restore_and_start(restoring, restored, pods).await?));
+        let samples = restore_and_start(restoring, restored, Stored::of(&pods)).await?;
+        results.push((name, samples));
     }
     Ok(results)
 }

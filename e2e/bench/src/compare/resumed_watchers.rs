@@ -10,7 +10,7 @@ use ballast_e2e::load::requests::{commit, key, put, value};
 use ballast_e2e::servers::store_server::{Client, Program, StoreServer};
 use futures::future::try_join_all;
 
-use super::long_operations::{WRITES_PER_POD, timed, write_pods};
+use super::long_operations::{WRITES_PER_OBJECT, timed, write_objects};
 use crate::cost::settle;
 use crate::deployed::{self, Watcher};
 use crate::table::{Results, Samples};
@@ -64,12 +64,12 @@ pub(super) async fn run(program: &Program, flags: &[&str], divide: u64) -> Resul
 /// Writes the pods, and between them one of the sparse kinds after the other.
 async fn fill(server: &StoreServer, count: u64, sparse: &[String]) -> Result<History> {
     let (client, pods) = (server.client()?, pods::Pods::new(count));
-    let (writes, parts) = (WRITES_PER_POD * count, KINDS * SPARSE_EVENTS);
+    let (writes, parts) = (WRITES_PER_OBJECT * count, KINDS * SPARSE_EVENTS);
     let (mut history, mut next) = (History::new(), FIRST_REVISION);
 
     for (part, prefix) in (0..parts).zip(sparse.iter().cycle()) {
         let numbers = writes * part / parts..writes * (part + 1) / parts;
-        write_pods(std::slice::from_ref(&client), &pods, numbers).await?;
+        write_objects(std::slice::from_ref(&client), &pods, numbers).await?;
         let revision = touch(&client, std::slice::from_ref(prefix)).await?;
 
         history

@@ -1,10 +1,11 @@
-//! Makes up samples with the keys and sizes of real ones, without a kube-apiserver.
+//! Makes up samples for the training, without a kube-apiserver.
 //!
-//! Their values are pieces of JSON, so they serve to train a build but not to measure one.
+//! They have the prefixes of real objects, because the traffic watches those. Their names, sizes
+//! and values are not those that a benchmark sends.
 
 use super::samples::{Life, Sample, Samples};
 use super::template::{Mark, Owner, Shape, Template};
-use crate::pods::{Pods, REPLICAS};
+use crate::documents::text_of;
 
 const APPLICATION: &str = "@app######";
 const OBJECT: &str = "@object###";
@@ -12,8 +13,6 @@ const NODE: &str = "@node#####";
 
 const POD_VERSIONS: usize = 9;
 const POD_EVENTS: usize = 5;
-/// Together, one pod of each of these has more bytes than the largest sample.
-const APPLICATIONS: u64 = 40;
 
 pub(super) fn samples() -> Samples {
     let owners = [
@@ -27,29 +26,26 @@ pub(super) fn samples() -> Samples {
         owner,
     });
 
-    let pods = Pods::new(APPLICATIONS * REPLICAS);
-    let text: Vec<u8> = (0..APPLICATIONS)
-        .flat_map(|application| pods.value(application * REPLICAS, 0))
-        .collect();
     let sample = |path: &str, bytes: usize| {
         let key = format!("/registry/{path}");
+        let value = key.clone() + &text_of(bytes as u64, bytes);
         Sample {
             key: Template::new(key.as_bytes(), &marks),
-            value: Template::new(&[key.as_bytes(), &text[..bytes]].concat(), &marks),
+            value: Template::new(value.as_bytes(), &marks),
         }
     };
 
     let life = |pod_bytes| Life {
         versions: vec![sample(&format!("pods/{APPLICATION}/{OBJECT}"), pod_bytes); POD_VERSIONS],
         events: (0..POD_EVENTS)
-            .map(|number| sample(&format!("events/{APPLICATION}/{OBJECT}.{number}"), 640))
+            .map(|number| sample(&format!("events/{APPLICATION}/{OBJECT}.{number}"), 890))
             .collect(),
     };
     Samples {
         version: "none".to_owned(),
-        node: sample(&format!("minions/{NODE}"), 15_000),
-        lease: sample(&format!("leases/kube-node-lease/{NODE}"), 480),
-        pod: life(10_000),
-        large_pod: life(100_000),
+        node: sample(&format!("minions/{NODE}"), 11_300),
+        lease: sample(&format!("leases/kube-node-lease/{NODE}"), 390),
+        pod: life(6_900),
+        large_pod: life(64_000),
     }
 }

@@ -36,7 +36,7 @@ use self::model::{Lives, Profile, READY};
 use self::samples::Samples;
 use self::verdict::{Verdict, tally};
 use crate::table::{Results, Table, figure, render};
-use crate::{machine, page, page_cache};
+use crate::{documents, machine, page, page_cache};
 
 /// With this much measured time, the short form takes about ten minutes.
 const SHORT_SECONDS: u64 = 120;
@@ -252,7 +252,7 @@ pub(crate) fn play_ordinary_load(server: &Program) -> Result<()> {
             divide: 10,
             stretch: 1,
         },
-        seed: 1,
+        seed: documents::SEED,
     };
     let outcome = measure::measure(plan, server, &[], &made_up::samples())?;
     say(&format!("    the run {}", outcome.verdict));
