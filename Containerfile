@@ -13,8 +13,8 @@ ARG RUST_IMAGE=docker.io/library/rust:1.100.1-bookworm
 ARG KUBECTL_IMAGE=docker.io/rancher/kubectl:v1.36.2
 
 FROM $RUST_IMAGE AS build
-# dev, release or dist: see Cargo.toml.
-ARG PROFILE=dist
+# See "Build profiles" in docs/install.md. The default trains the server, on loopback.
+ARG PROFILE=fastest
 WORKDIR /src
 COPY . .
 # Compiles the programs, and lays out each image's file system: the program, its shared libraries,

@@ -46,8 +46,8 @@ BUILD_ETCDCTL = CGO_ENABLED=0 GOWORK=off $(CROSS) go build -C e2e/go/etcd -trimp
 	-gcflags=all=-dwarf=false -ldflags='-s -w' -o $(PACKAGED_ETCDCTL) go.etcd.io/etcd/etcdctl/v3
 
 .PHONY: programs packages-deb images push install-plugin release release-programs release-index release-push docs
-programs install-plugin: PROFILE = dist
-packages-deb images push release release-programs: PROFILE = fastest
+install-plugin: PROFILE = dist
+programs packages-deb images push release release-programs: PROFILE = fastest
 
 # make and the shell split a path at these characters and at spaces. A recipe would then write to,
 # or delete, the folder that the first part names.

@@ -1,4 +1,4 @@
-//! Chooses how the server is linked, so that OpenSSL costs a member without TLS little memory.
+//! Names the build for `--version`, and links OpenSSL so that it takes little memory when unused.
 //!
 //! As a shared library OpenSSL keeps 1.6 MiB resident even when unused, mostly symbol and
 //! relocation tables. Static linking avoids that, if the build machine has OpenSSL's archives.
@@ -8,13 +8,15 @@
 //! and the server must start with glibc 2.34.
 
 use std::env;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// If one of these variables is set, the crate openssl-sys decides how to link.
 const OVERRIDES: [&str; 3] = ["OPENSSL_STATIC", "OPENSSL_DIR", "OPENSSL_LIB_DIR"];
 
 fn main() {
+    println!("cargo::rustc-env=BALLAST_BUILD={}", build_name());
+
     for name in OVERRIDES {
         println!("cargo::rerun-if-env-changed={name}");
     }
@@ -32,6 +34,23 @@ fn main() {
             println!("cargo::rerun-if-changed={folder}/lib{library}.a");
         }
     }
+}
+
+/// The build's profile, by its name in docs/install.md.
+fn build_name() -> String {
+    if env::var("CARGO_ENCODED_RUSTFLAGS").is_ok_and(|flags| flags.contains("-Cprofile-use")) {
+        return "guided".to_owned();
+    }
+
+    // `PROFILE` says `release` for `dist` too. Only the output folder has the profile's own name.
+    let out = PathBuf::from(env::var_os("OUT_DIR").unwrap_or_default());
+    let builds = out.ancestors().find(|folder| folder.ends_with("build"));
+    match builds.and_then(|folder| folder.parent()?.file_name()?.to_str()) {
+        Some("debug") => "dev",
+        Some(profile) => profile,
+        None => "unknown",
+    }
+    .to_owned()
 }
 
 /// The folder of OpenSSL's archives, if they are installed and need nothing but the C library.

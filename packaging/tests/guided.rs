@@ -28,6 +28,12 @@ mkdir -p "$folder" && rm -f "$program"
 printf '#!/bin/sh\n# %s\n$TRAINS\n' "${CARGO_ENCODED_RUSTFLAGS:-}" >"$program"
 chmod +x "$program""#;
 
+/// Installs the right llvm-profdata if ONLINE is set.
+const RUSTUP: &str = r#"
+touch "$CARGO_TARGET_DIR/installed"
+[ "$*" = "component add llvm-tools" ] && [ -n "$ONLINE" ] &&
+    sed -i 's/version [0-9]*/version 922/' "$CARGO_TARGET_DIR/llvm-profdata""#;
+
 struct Machine(TempDir);
 
 impl Machine {
@@ -41,7 +47,7 @@ impl Machine {
             ("rustc", RUSTC),
             ("cargo", CARGO),
             ("llvm-profdata", &profdata),
-            ("rustup", r#"touch "$CARGO_TARGET_DIR/installed"; false"#),
+            ("rustup", RUSTUP),
         ] {
             let path = machine.path().join(name);
             fs::write(&path, format!("#!/usr/bin/env bash\n{script}\n")).unwrap();
@@ -130,11 +136,14 @@ fn the_default_falls_back_to_dist_and_says_why_but_an_explicit_profile_fails() {
         "no llvm-profdata of LLVM 922",
     );
     assert!(!too_old.fastest_is_guided());
-    assert!(!too_old.path().join("installed").exists());
     assert_says(
         &too_old.build("", true),
         false,
         "no llvm-profdata of LLVM 922",
     );
-    assert!(too_old.path().join("installed").exists());
+
+    // The default needs nothing installed by hand.
+    let mut online = too_old.command("--or-dist", true);
+    assert_says(&online.env("ONLINE", "yes").output().unwrap(), true, "");
+    assert!(too_old.fastest_is_guided());
 }

@@ -148,8 +148,9 @@ fn report(stop: Stop) -> ExitCode {
 
 fn version() -> String {
     format!(
-        "etcd Version: {API_VERSION}\nBallast Version: {}\nOS/Arch: {}/{}\n",
+        "etcd Version: {API_VERSION}\nBallast Version: {}\nBuild: {}\nOS/Arch: {}/{}\n",
         env!("CARGO_PKG_VERSION"),
+        env!("BALLAST_BUILD"),
         std::env::consts::OS,
         std::env::consts::ARCH
     )

@@ -36,12 +36,16 @@ fn bad_flags_exit_with_code_2_and_are_named() {
 }
 
 #[test]
-fn version_prints_etcds_version_and_ballasts() {
+fn version_prints_etcds_version_and_ballasts_and_the_build() {
     let output = run(&["--version"]);
     let text = String::from_utf8(output.stdout).unwrap();
     assert!(output.status.success());
     assert!(text.starts_with("etcd Version: 3.7.5\n"), "{text}");
     assert!(text.contains("Ballast Version: "), "{text}");
+
+    let build = text.lines().find_map(|line| line.strip_prefix("Build: "));
+    let is_known = matches!(build, Some("dev" | "release" | "dist" | "guided"));
+    assert!(is_known, "{text}");
 }
 
 #[test]
