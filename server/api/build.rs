@@ -27,6 +27,25 @@ const FILES: &[&str] = &[
     "proto/watch.proto",
 ];
 
+/// The commands of a log entry that are large and rare. Every write moves and keeps an
+/// `InternalRaftRequest`, which with these boxed has a third of the size.
+const BOXED_COMMANDS: &[&str] = &[
+    "range",
+    "authenticate",
+    "auth_user_add",
+    "auth_user_delete",
+    "auth_user_get",
+    "auth_user_change_password",
+    "auth_user_grant_role",
+    "auth_user_revoke_role",
+    "auth_role_add",
+    "auth_role_delete",
+    "auth_role_get",
+    "auth_role_grant_permission",
+    "auth_role_revoke_permission",
+    "cluster_member_attr_set",
+];
+
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo:rerun-if-changed=proto");
     let set = protox::compile(FILES, ["proto"])?;
@@ -37,7 +56,12 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         file.source_code_info = None;
     }
     std::fs::write(out.join("descriptor.bin"), descriptors.encode_to_vec())?;
-    tonic_prost_build::configure()
+
+    let mut builder = tonic_prost_build::configure();
+    for command in BOXED_COMMANDS {
+        builder = builder.boxed(format!(".etcdserverpb.InternalRaftRequest.{command}"));
+    }
+    builder
         .build_client(grpc)
         .build_server(grpc)
         // With `Bytes` fields, decoding and cloning a message do not copy its values.

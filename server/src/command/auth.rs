@@ -32,21 +32,23 @@ impl<'a> AuthCommand<'a> {
         let commands = [
             it.auth_enable.map(|_| Self::Enable),
             it.auth_disable.map(|_| Self::Disable),
-            it.authenticate.as_ref().map(Self::Authenticate),
-            it.auth_user_add.as_ref().map(Self::UserAdd),
-            it.auth_user_delete.as_ref().map(Self::UserDelete),
+            it.authenticate.as_deref().map(Self::Authenticate),
+            it.auth_user_add.as_deref().map(Self::UserAdd),
+            it.auth_user_delete.as_deref().map(Self::UserDelete),
             it.auth_user_change_password
-                .as_ref()
+                .as_deref()
                 .map(Self::UserChangePassword),
-            it.auth_user_grant_role.as_ref().map(Self::UserGrantRole),
-            it.auth_user_revoke_role.as_ref().map(Self::UserRevokeRole),
-            it.auth_role_add.as_ref().map(Self::RoleAdd),
-            it.auth_role_delete.as_ref().map(Self::RoleDelete),
+            it.auth_user_grant_role.as_deref().map(Self::UserGrantRole),
+            it.auth_user_revoke_role
+                .as_deref()
+                .map(Self::UserRevokeRole),
+            it.auth_role_add.as_deref().map(Self::RoleAdd),
+            it.auth_role_delete.as_deref().map(Self::RoleDelete),
             it.auth_role_grant_permission
-                .as_ref()
+                .as_deref()
                 .map(Self::RoleGrantPermission),
             it.auth_role_revoke_permission
-                .as_ref()
+                .as_deref()
                 .map(Self::RoleRevokePermission),
             it.auth_status.map(|_| Self::Query),
             it.auth_user_get.as_ref().map(|_| Self::Query),

@@ -35,7 +35,18 @@ pub enum Command<'a> {
 }
 
 impl<'a> Command<'a> {
+    /// The command of a request that this member has built or decoded, and that so has only one.
     pub fn of(request: &'a pb::InternalRaftRequest) -> Self {
+        // Each write is asked several times, and the other fields fill many lines of the cache.
+        match (&request.txn, &request.put) {
+            (Some(txn), _) => Self::Txn(txn),
+            (_, Some(put)) => Self::Put(put),
+            _ => Self::only_one_of(request),
+        }
+    }
+
+    /// `Unknown` unless the request has exactly one command.
+    pub fn only_one_of(request: &'a pb::InternalRaftRequest) -> Self {
         let pb::InternalRaftRequest {
             header: _,
             id: _,
@@ -96,7 +107,9 @@ impl<'a> Command<'a> {
             lease_revoke.as_ref().map(Self::LeaseRevoke),
             lease_checkpoint.as_ref().map(Self::LeaseCheckpoint),
             alarm.as_ref().map(Self::Alarm),
-            cluster_member_attr_set.as_ref().map(Self::MemberAttributes),
+            cluster_member_attr_set
+                .as_deref()
+                .map(Self::MemberAttributes),
             cluster_version_set.as_ref().map(Self::ClusterVersion),
             downgrade_info_set.as_ref().map(Self::Downgrade),
             downgrade_version_test

@@ -42,7 +42,7 @@ impl Node {
                 }),
             };
             self.propose(pb::InternalRaftRequest {
-                cluster_member_attr_set: Some(request),
+                cluster_member_attr_set: Some(Box::new(request)),
                 ..Default::default()
             })
             .await?;

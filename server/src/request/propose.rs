@@ -42,7 +42,7 @@ macro_rules! proposals {
             type Response = pb::$response;
 
             fn into_command(self) -> pb::InternalRaftRequest {
-                pb::InternalRaftRequest { $field: Some(self), ..Default::default() }
+                pb::InternalRaftRequest { $field: Some(self.into()), ..Default::default() }
             }
 
             #[allow(clippy::field_reassign_with_default, reason = "only in some rows")]

@@ -267,7 +267,7 @@ pub(crate) fn decode_command(bytes: Bytes) -> Result<SharedCommand, DecodeError>
         Err(error @ DecodeError::Decode(_)) => decode_deep_txn(bytes.clone()).map_err(|_| error)?,
         decoded => decoded?,
     };
-    match Command::of(&request) {
+    match Command::only_one_of(&request) {
         Command::Unknown => Err(DecodeError::Command),
         _ => Ok(SharedCommand(Arc::new(request), Some(bytes))),
     }
