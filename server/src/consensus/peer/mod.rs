@@ -42,6 +42,7 @@ use tonic::{Code, Status};
 
 use crate::runtime::clock;
 use crate::runtime::logging::Repeats;
+use crate::runtime::threads::Spawner;
 use crate::telemetry::metrics::peer::PeerMetrics;
 use crate::transport::dial::{Dial, channel};
 use crate::transport::net::url::Url;
@@ -76,6 +77,15 @@ impl Purpose {
             Self::Forward => 2,
             Self::Log => 5,
             Self::Snapshot => 20,
+        }
+    }
+
+    /// Encoding and encrypting entries is much of a leader's work, and grows with their size.
+    /// Heartbeats and votes must never wait behind clients.
+    const fn spawner(self) -> Spawner {
+        match self {
+            Self::Log => Spawner::Movable,
+            Self::Control | Self::Snapshot | Self::Forward => Spawner::Staying,
         }
     }
 }
@@ -245,7 +255,8 @@ impl Peers {
                 ..self.dial.clone()
             };
             let header = self.header_for(id);
-            let channel = channel::open_watched(&urls, &dial, flow.liveness(*purpose));
+            let liveness = flow.liveness(*purpose);
+            let channel = channel::open_watched(&urls, &dial, liveness, purpose.spawner());
             let channel = Counted::calling(channel, Some(&metrics));
             PeerClient::with_interceptor(channel, header)
                 .max_decoding_message_size(usize::MAX)

@@ -4,7 +4,8 @@
 //! one whenever two tasks are ready, and the write goes on with another core's cold caches.
 //!
 //!     main thread   Raft, apply, peers, background loops; clients at ordinary load
-//!     pool          client connections and their calls, while they would delay the main thread
+//!     pool          client connections and their calls, and the sending of entries, while they
+//!                   would delay the main thread
 //!
 //! Promises: all of this holds on one CPU as on many. No task waits for another's disk read or long
 //! work, if that is in [`may_block`]. Clients can use up neither the main thread's time nor the
@@ -24,6 +25,7 @@ use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use hyper::rt::Executor;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::Semaphore;
 
@@ -185,10 +187,27 @@ pub(crate) async fn poll_blocking<F: Future>(permits: &Semaphore, future: F) -> 
     }
 }
 
-/// Starts a task that works for a client. Whenever it is woken in the wrong place, it goes on as a
+/// Starts a task that works for clients. Whenever it is woken in the wrong place, it goes on as a
 /// new task in the right one. Outside of [`Threads`] it stays where it is.
 pub(crate) fn spawn_movable(task: impl Future<Output = ()> + Send + 'static) {
     tokio::spawn(Movable(Some(Box::pin(task))));
+}
+
+/// Starts the tasks of an HTTP connection and of its calls.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Spawner {
+    /// They stay on the runtime that starts them, which for a member is beside Raft.
+    Staying,
+    Movable,
+}
+
+impl<F: Future<Output = ()> + Send + 'static> Executor<F> for Spawner {
+    fn execute(&self, task: F) {
+        match self {
+            Self::Staying => drop(tokio::spawn(task)),
+            Self::Movable => spawn_movable(task),
+        }
+    }
 }
 
 struct Movable<F>(Option<Pin<Box<F>>>);

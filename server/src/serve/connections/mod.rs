@@ -20,7 +20,7 @@ use std::time::Duration;
 use futures::TryFutureExt;
 use http::Request;
 use hyper::body::Incoming;
-use hyper::rt::Executor;
+use hyper::rt::Executor as _;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
@@ -30,7 +30,7 @@ use tokio_util::io::InspectReader;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::runtime::threads::{noticing_moves, spawn_movable};
+use crate::runtime::threads::{Spawner, noticing_moves};
 use crate::transport::net::account::{Account, Eviction};
 use crate::transport::net::coalesce::{self, CoalescingWriter, OpenCalls};
 use crate::transport::net::connection_limit::{ConnectionLimit, Handshake};
@@ -127,24 +127,16 @@ impl Listener {
                     serving.await;
                 }
             });
-            Spawner { is_peer }.execute(serving);
+            spawner(is_peer).execute(serving);
         }
     }
 }
 
-/// Starts the tasks of a connection and of its calls. Those of peers stay beside Raft.
-#[derive(Clone, Copy, Debug)]
-struct Spawner {
-    is_peer: bool,
-}
-
-impl<F: Future<Output = ()> + Send + 'static> Executor<F> for Spawner {
-    fn execute(&self, task: F) {
-        if self.is_peer {
-            tokio::spawn(task);
-        } else {
-            spawn_movable(task);
-        }
+const fn spawner(is_peer: bool) -> Spawner {
+    if is_peer {
+        Spawner::Staying
+    } else {
+        Spawner::Movable
     }
 }
 
@@ -164,7 +156,7 @@ fn http_builder(
         CLIENT_STREAM_WINDOWS
     };
 
-    let mut builder = auto::Builder::new(Spawner { is_peer });
+    let mut builder = auto::Builder::new(spawner(is_peer));
     builder
         .http1()
         .timer(head_timer)

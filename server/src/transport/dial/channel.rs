@@ -28,6 +28,7 @@ use tower::{ServiceExt as _, service_fn};
 use super::Dial;
 use super::addresses::LookUp;
 use super::liveness::{Liveness, Watched};
+use crate::runtime::threads::Spawner;
 use crate::transport::net::stream::{Socket, Stream};
 use crate::transport::net::url::{Scheme, Url};
 use crate::transport::tls;
@@ -120,12 +121,18 @@ async fn connect_side_by_side(
 
 /// Returns a channel that connects on first use, to the first URL that accepts.
 pub fn open(urls: &[Url], dial: &Dial) -> Channel {
-    open_watched(urls, dial, Arc::default())
+    open_watched(urls, dial, Arc::default(), Spawner::Staying)
 }
 
-pub(crate) fn open_watched(urls: &[Url], dial: &Dial, liveness: Arc<Liveness>) -> Channel {
+pub(crate) fn open_watched(
+    urls: &[Url],
+    dial: &Dial,
+    liveness: Arc<Liveness>,
+    spawner: Spawner,
+) -> Channel {
     let (urls, dial) = (urls.to_vec(), dial.clone());
     Endpoint::from_static("http://peer")
+        .executor(spawner)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .http2_keep_alive_interval(PING_INTERVAL)
