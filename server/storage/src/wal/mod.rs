@@ -13,6 +13,7 @@
 //! etcd: server/storage/wal, with marks that tell a torn tail from damage.
 
 pub mod dump;
+mod fill;
 pub mod foreign;
 mod record;
 mod recover;

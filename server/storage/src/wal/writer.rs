@@ -10,8 +10,8 @@
 //! as the current segment fills, and the server refuses new requests. Votes and already accepted
 //! entries may then grow the segment beyond its normal size.
 //!
-//! Not here: the queue (`wal.rs`), the sidecar file that repeats the last mark (`sidecar.rs`), and
-//! how recovery uses both (`recover.rs`).
+//! Not here: the queue (`mod.rs`), when to fill ahead (`fill.rs`), the sidecar file that repeats
+//! the last mark (`sidecar.rs`), and how recovery uses the marks (`recover.rs`).
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -23,11 +23,12 @@ use crate::error::StorageError;
 use crate::files;
 use crate::runner::{Runner, Wait, Worker};
 use crate::unsynced;
+use crate::wal::fill::Filler;
 use crate::wal::record::{Encoder, FORMAT, Metadata};
 use crate::wal::segment::{self, Segment, TMP_NAME};
 use crate::wal::sidecar::{Sidecar, Synced};
 use crate::wal::{Done, Job, Place, Queued, Shared, WalOptions, WalVote};
-use crate::{LogPosition, assert_always, assert_in_tests};
+use crate::{LogPosition, assert_always, assert_in_tests, clock};
 
 /// The end of the log, where the next record is written.
 pub(crate) struct Tail {
@@ -46,6 +47,7 @@ pub(crate) struct Tail {
 struct Writer {
     shared: Arc<Shared>,
     tail: Tail,
+    filler: Filler,
     /// See [`Worker::begin`].
     begun: Option<Work>,
     /// A mark was written that no sync has covered yet.
@@ -76,6 +78,7 @@ enum Work {
 /// The index, serial and location of each entry in a written group.
 type Placed = Vec<(u64, u64, Place)>;
 
+const ZERO_PAGE: [u8; 4096] = [0; 4096];
 const RETRY_GROUPS: u32 = 256;
 /// Space for a group's commit record and mark, and for the seal, so that they fit into the
 /// preallocated size.
@@ -94,6 +97,7 @@ pub(crate) fn start(
             vote: state.vote,
             committed: state.committed,
             purged: state.purged,
+            filler: Filler::new(tail.offset, clock::now()),
             tail,
             begun: None,
             mark_unsynced: false,
@@ -164,7 +168,7 @@ impl Worker for Writer {
                         self.next_retry_groups -= 1;
                         self.publish_room();
                     }
-                    return true;
+                    (self.fill_ahead(), true)
                 }
                 Err(error) => {
                     self.shared.fail(error, group);
@@ -300,15 +304,19 @@ impl Writer {
     }
 
     fn write(&mut self, encoder: &Encoder) -> Result<(), StorageError> {
-        let segment = &self.tail.segment;
-        let mut result = Ok(());
-        self.shared.options.observer.around_write(&mut || {
-            result = segment.file.write_all_at(&encoder.out, self.tail.offset);
-        });
-        result.map_err(|error| StorageError::io("write", &segment.path, error))?;
+        self.write_at(&encoder.out, self.tail.offset)?;
         self.tail.offset += encoder.out.len() as u64;
         self.tail.crc = encoder.crc;
         Ok(())
+    }
+
+    fn write_at(&self, bytes: &[u8], offset: u64) -> Result<(), StorageError> {
+        let segment = &self.tail.segment;
+        let mut result = Ok(());
+        self.shared.options.observer.around_write(&mut || {
+            result = segment.file.write_all_at(bytes, offset);
+        });
+        result.map_err(|error| StorageError::io("write", &segment.path, error))
     }
 
     fn sync_segment(&mut self) -> Result<(), StorageError> {
@@ -320,6 +328,28 @@ impl Writer {
         self.mark_unsynced = false;
         self.group_unsynced &= result.is_err();
         result.map_err(|error| StorageError::io("sync", &segment.path, error))
+    }
+
+    /// Fills the next stretch of the segment with zeros, if that is due and no write waits.
+    fn fill_ahead(&mut self) -> Result<(), StorageError> {
+        let (options, tail) = (&self.shared.options, self.tail.offset);
+        if !self.filler.is_due(tail)
+            || options.unsafe_no_fsync
+            || !self.shared.state.lock().queue.is_empty()
+        {
+            return Ok(());
+        }
+        let Some(stretch) = (self.filler).advance(tail, options.segment_bytes, clock::now()) else {
+            return Ok(());
+        };
+
+        // After one large write, Linux would cache the stretch as one unit, and count all of it as
+        // written again with each record.
+        for start in stretch.clone().step_by(ZERO_PAGE.len()) {
+            let bytes = ZERO_PAGE.len().min((stretch.end - start) as usize);
+            self.write_at(&ZERO_PAGE[..bytes], start)?;
+        }
+        self.sync_segment()
     }
 
     /// Records in the segment and in the sidecar that everything up to the tail is synced.
@@ -536,6 +566,7 @@ impl Writer {
         self.tail.segment = Arc::clone(&segment);
         self.tail.offset = offset;
         self.tail.crc = crc;
+        self.filler = Filler::new(offset, clock::now());
         self.shared.state.lock().segments.push_back(segment);
         Ok(())
     }

@@ -89,6 +89,34 @@ fn contents(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 }
 
 #[test]
+fn filling_ahead_of_a_light_log_overwrites_no_record_before_or_after_a_kill() {
+    let dir = tempfile::tempdir().unwrap();
+    let options = |dir| WalOptions {
+        segment_bytes: 600_000,
+        ..options(dir)
+    };
+    // Some records are larger than a filled stretch, and some stretches end with their segment.
+    let append_slowly = |wal: &Wal| {
+        for bytes in [60_000, 50_000, 200_000, 10, 90_000, 70_000] {
+            std::thread::sleep(Duration::from_micros(bytes as u64));
+            let index = last_index(wal) + 1;
+            append(wal, index..=index, bytes);
+        }
+        all(wal)
+    };
+    let killed = Wal::open(options(dir.path())).unwrap();
+    let written = append_slowly(&killed);
+
+    let copy = killed_copy(dir.path());
+    let wal = Wal::open(options(copy.path())).unwrap();
+    assert!(all(&wal) == written);
+    let written = append_slowly(&wal);
+    wal.close().unwrap();
+    drop(wal);
+    assert!(all(&Wal::open(options(copy.path())).unwrap()) == written);
+}
+
+#[test]
 fn acknowledged_records_survive_a_stop_and_a_kill() {
     let dir = tempfile::tempdir().unwrap();
     let vote = WalVote {
