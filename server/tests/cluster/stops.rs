@@ -237,10 +237,14 @@ async fn a_stream_that_nobody_reads_holds_up_a_stop_only_for_a_fixed_time() {
 /// A Range is refused after 30 seconds, and etcd's client repeats it.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_range_stream_waits_longer_for_memory_than_a_range() {
-    const KEYS: usize = 10;
+    const KEYS: usize = 2;
     const SLOW_BYTES_PER_SECOND: f64 = 100_000.0;
-    let cluster = Cluster::start(1, &["--response-memory-bytes=2097152"]).await;
-    let (member, value) = (&cluster.members[0], "v".repeat(400_000));
+    let flags = [
+        "--response-memory-bytes=2097152",
+        "--max-request-bytes=4194304",
+    ];
+    let cluster = Cluster::start(1, &flags).await;
+    let (member, value) = (&cluster.members[0], "v".repeat(4_000_000));
     for number in 0..KEYS {
         member.put(&format!("list/{number}"), &value).await.unwrap();
     }

@@ -92,7 +92,7 @@ async fn a_large_list_is_the_same_in_a_range_a_transaction_a_stream_and_with_gzi
 
     // The parts grow over the small values, and must shrink before they reach the large ones.
     for limit in [0, -1] {
-        let mut kv = server.kv().await.max_decoding_message_size(6 << 20);
+        let mut kv = server.kv().await.max_decoding_message_size(1 << 20);
         let request = pb::RangeRequest {
             limit,
             ..prefix("p/")

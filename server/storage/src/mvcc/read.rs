@@ -51,6 +51,9 @@ pub struct RangeOptions {
     pub keys_only: bool,
     /// If the result exceeds this size, fail with `TooLarge` before reading it. 0 means no limit.
     pub bytes_max: u64,
+    /// Lets `count` end at the first key beyond the limit. For an earlier revision, counting the
+    /// others may take a scan of the range.
+    pub may_cut_count: bool,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -444,6 +447,8 @@ pub(super) fn range(
     }
     let count = if all {
         seen as i64
+    } else if options.may_cut_count && at < revision {
+        seen as i64 + 1
     } else {
         count(keyspace, recent, &span, at)
     };
@@ -579,6 +584,30 @@ mod tests {
         };
         assert_eq!(cached_after_page_until(b"1"), 0);
         assert!(cached_after_page_until(b"001") >= 10 * VALUE_BYTES);
+    }
+
+    #[test]
+    fn a_count_that_may_be_cut_still_tells_whether_keys_follow() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = open(dir.path());
+        for key in ["a", "b", "c", "d", "e"] {
+            let mut txn = store.begin(next(&store));
+            txn.put(key.into(), Bytes::new(), 0).unwrap();
+            txn.commit();
+        }
+
+        // The revision has four of the keys.
+        let count = |limit, may_cut_count| {
+            let options = RangeOptions {
+                revision: 5,
+                limit,
+                may_cut_count,
+                ..RangeOptions::default()
+            };
+            store.view().range(b"a", b"z", &options).unwrap().count
+        };
+        assert_eq!([1, 3, 4, 9].map(|limit| count(limit, true)), [2, 4, 4, 4]);
+        assert_eq!(count(1, false), 4);
     }
 
     #[test]

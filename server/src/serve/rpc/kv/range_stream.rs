@@ -34,8 +34,11 @@ use crate::transport::net::last_read::LastRead;
 
 /// Keys in the first part. Later parts adapt to the size of the previous one.
 const STREAM_FIRST_KEYS: i64 = 10;
-/// A part is read with fewer keys if it would exceed this multiple of `--max-request-bytes`.
-const PART_FACTOR_MAX: u64 = 4;
+/// A part is read with fewer keys if it would be larger. The connection takes such a part whole and
+/// without a copy, and writes it while the next is read.
+const PART_BYTES_MAX: u64 = SMALL_RESPONSE_BYTES;
+/// After a smaller part, the next has twice as many keys.
+const PART_BYTES_MIN: u64 = PART_BYTES_MAX / 3;
 /// How long a part waits for memory. That outlasts kube-apiserver's timeout for a list, a minute,
 /// but not the five minutes for which it keeps a revision.
 const MEMORY_WAIT_MAX: Duration = Duration::from_mins(2);
@@ -155,10 +158,6 @@ impl Sender {
     }
 }
 
-fn part_bytes_max(context: &Context) -> u64 {
-    PART_FACTOR_MAX * context.limits.request_bytes_max as u64
-}
-
 fn count_part(
     context: &Context,
     request: &pb::RangeRequest,
@@ -254,11 +253,8 @@ impl Parts {
         }
         if let (false, Some(next)) = (self.done, next) {
             request.key = next.into();
-            let target = context.limits.request_bytes_max;
-            if bytes < target / 2 {
+            if (bytes as u64) < PART_BYTES_MIN {
                 request.limit *= 2;
-            } else if bytes > target * 2 {
-                request.limit = (request.limit / 2).max(1);
             }
             request.limit = request.limit.min(self.total - self.sent);
         }
@@ -276,9 +272,9 @@ fn read_part(
     loop {
         let allowed = match request.limit {
             1 => u64::MAX,
-            _ => part_bytes_max(context),
+            _ => PART_BYTES_MAX,
         };
-        match apply::range::range_within(&*context.store.view(), request, allowed.min(bytes_max)) {
+        match apply::range::part_within(&context.store.view(), request, allowed.min(bytes_max)) {
             Err(ReadError::TooLarge { bytes }) if bytes > allowed => {
                 request.limit = match request.limit {
                     ..0 => STREAM_FIRST_KEYS,

@@ -135,10 +135,15 @@ impl Records {
         keys: impl Iterator<Item = &'a [u8]>,
     ) -> Result<Vec<Option<Bytes>>, Fault> {
         let mut reader = Reader::new(txn.open_table(blocks::TABLE)?);
-        let mut buffer = Vec::new();
         keys.map(|key| {
             reader.get(key, |stored| {
-                unpack(&self.dictionaries, key, stored, &mut buffer).map(Bytes::copy_from_slice)
+                // A compressed record stays in the buffer that it is decompressed into.
+                let mut buffer = Vec::new();
+                let length = unpack(&self.dictionaries, key, stored, &mut buffer)?.len();
+                if buffer.is_empty() {
+                    buffer = stored[..length].to_vec();
+                }
+                Ok(buffer.into())
             })
         })
         .collect()
