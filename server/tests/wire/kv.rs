@@ -3,6 +3,7 @@
 use ballast_api::etcdserverpb as pb;
 use ballast_testkit::client::refused;
 use ballast_testkit::wait::TIMEOUT;
+use pb::range_request::SortTarget;
 use tonic::Code;
 
 use crate::harness::{Server, fill, get, keys, prefix, put};
@@ -221,13 +222,17 @@ async fn ignore_value_requires_an_existing_key_and_no_value() {
 async fn a_streamed_range_is_the_range_in_parts() {
     let server = Server::start();
     let mut kv = server.kv().await;
-    for i in 0..35 {
+    // The keys are not written in their own order.
+    for i in (0..35).map(|turn| turn * 13 % 35) {
         kv.put(put(format!("s/{i:02}"), "v")).await.unwrap();
     }
     let whole = kv.range(prefix("s/")).await.unwrap().into_inner();
-    for limit in [0, 1, 10, 20, 34] {
+    let targets = [SortTarget::Key, SortTarget::Mod];
+    let cases = targets.map(|target| [0, -1, 1, 10, 20, 34].map(|limit| (target, limit)));
+    for &(target, limit) in cases.as_flattened() {
         let request = pb::RangeRequest {
             limit,
+            sort_target: target.into(),
             ..prefix("s/")
         };
         let mut parts = kv.range_stream(request.clone()).await.unwrap().into_inner();
@@ -241,7 +246,7 @@ async fn a_streamed_range_is_the_range_in_parts() {
             found.kvs.extend(part.kvs);
         }
         let expected = kv.range(request).await.unwrap().into_inner();
-        assert_eq!(found, expected, "limit {limit}");
+        assert_eq!(found, expected, "limit {limit}, by {target:?}");
     }
     assert_eq!(keys(&whole).len(), 35);
     let filtered = pb::RangeRequest {
@@ -426,8 +431,13 @@ async fn a_range_stream_beside_a_writer_equals_the_range_at_its_revision() {
     fill(&server, (0..2000).step_by(2)).await;
     let read = async {
         let mut kv = server.kv().await;
-        for _ in 0..5 {
-            let mut parts = kv.range_stream(prefix("p/")).await.unwrap().into_inner();
+        // A negative revision means the current one too.
+        for revision in [-1, 0, -1, 0, -1] {
+            let request = pb::RangeRequest {
+                revision,
+                ..prefix("p/")
+            };
+            let mut parts = kv.range_stream(request).await.unwrap().into_inner();
             let (mut streamed, mut revision) = (Vec::new(), 0);
             while let Some(part) = parts.message().await.unwrap() {
                 let part = part.range_response.unwrap();

@@ -106,12 +106,19 @@ async fn a_large_list_is_the_same_in_a_range_a_transaction_a_stream_and_with_gzi
     }
 
     let sort_target = pb::range_request::SortTarget::Value.into();
-    let refused = kv
-        .range(pb::RangeRequest {
-            sort_target,
-            ..prefix("p/")
-        })
-        .await;
+    let sorted = pb::RangeRequest {
+        sort_target,
+        ..prefix("p/")
+    };
+    let mut parts = kv.range_stream(sorted.clone()).await.unwrap().into_inner();
+    let refusal = parts.message().await.unwrap_err();
+    assert!(
+        refusal
+            .message()
+            .contains("a sorted RangeStream would hold")
+    );
+
+    let refused = kv.range(sorted).await;
     assert!(
         refused
             .unwrap_err()

@@ -9,7 +9,6 @@ use std::collections::VecDeque;
 
 use ballast_api::etcdserverpb as pb;
 use bytes::Bytes;
-use pb::range_request::SortTarget;
 use pb::request_op::Request;
 
 use super::empty_end::{EmptyEnd, Interval, Txn};
@@ -279,27 +278,17 @@ fn limits(_: &Model) -> Vec<Op> {
     ops
 }
 
-/// Streams more keys than fit in the first chunk. With a sort target and no order, etcd sorts each
-/// chunk separately and counts the remaining keys from the last key sent. No target has ties,
-/// because etcd's sort is unstable for this many keys.
+/// Streams more keys than fit in the first chunk.
 fn streams(_: &Model) -> Vec<Op> {
     const KEYS: usize = 40;
     let mut ops: Vec<Op> = (0..KEYS)
         .map(|n| Op::Put(put(format!("st/{n:02}"), format!("{:02}", KEYS - n))))
         .collect();
     for limit in [0, 9, 10, 11, 29, 30, 31, 39, 40] {
-        for sort_target in [
-            SortTarget::Key,
-            SortTarget::Create,
-            SortTarget::Mod,
-            SortTarget::Value,
-        ] {
-            ops.push(Op::RangeStream(pb::RangeRequest {
-                limit,
-                sort_target: sort_target.into(),
-                ..get("st/", "st0")
-            }));
-        }
+        ops.push(Op::RangeStream(pb::RangeRequest {
+            limit,
+            ..get("st/", "st0")
+        }));
     }
     ops
 }

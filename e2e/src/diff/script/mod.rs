@@ -235,7 +235,12 @@ impl Script {
     /// A request for RangeStream, sometimes with options that it does not support.
     fn range_stream(&mut self, model: &Model) -> pb::RangeRequest {
         if self.chance(8) {
-            return self.range(model);
+            let mut request = self.range(model);
+            // With a sort target and no order, etcd repeats some keys and leaves out others.
+            if request.sort_order == 0 {
+                request.sort_target = 0;
+            }
+            return request;
         }
         let mut request = self.plain_range(model);
         if self.chance(4) {

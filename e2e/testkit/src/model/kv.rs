@@ -7,14 +7,10 @@ use pb::compare::{CompareResult, CompareTarget, TargetUnion};
 use pb::range_request::{SortOrder, SortTarget};
 use pb::request_op::Request;
 use pb::response_op::Response;
-use prost::Message as _;
 use prost::bytes::Bytes;
 use tonic::Status;
 
-use super::{Change, Model, PendingTxn, REQUEST_BYTES_MAX, RpcResult, State, check, header};
-
-/// Keys in the first chunk of RangeStream. Later chunks adapt to the size of the previous one.
-const STREAM_FIRST_KEYS: i64 = 10;
+use super::{Change, Model, PendingTxn, RpcResult, State, check, header};
 
 /// Returns the keys that a request's `key` and `range_end` select.
 pub(super) fn within<'a>(
@@ -159,7 +155,7 @@ impl Model {
         Ok(self.range_in(&self.work(), request)?)
     }
 
-    /// Reads chunk by chunk, because a sort target without an order sorts each chunk separately.
+    /// The chunks of a stream, joined.
     pub fn range_stream(&self, request: &pb::RangeRequest) -> RpcResult<pb::RangeResponse> {
         check::range(request)?;
         if !is_key_order(request) {
@@ -172,43 +168,7 @@ impl Model {
                 "RangeStream does not support revision filters",
             ));
         }
-        let work = self.work();
-        if request.count_only {
-            return Ok(self.range_in(&work, request)?);
-        }
-        let total = match request.limit {
-            0 => i64::MAX,
-            limit => limit,
-        };
-        let mut part = request.clone();
-        part.limit = total.min(STREAM_FIRST_KEYS);
-        let mut kvs = Vec::new();
-        loop {
-            let mut response = self.range_in(&work, &part)?;
-            let bytes = response.encoded_len();
-            kvs.append(&mut response.kvs);
-            let sent = kvs.len() as i64;
-            let after = kvs
-                .last()
-                .map_or(Bytes::new(), |kv| [&kv.key[..], &b"\0"[..]].concat().into());
-            if !response.more || sent == total {
-                response.count = sent;
-                if response.more {
-                    part.key = after;
-                    part.count_only = true;
-                    response.count += self.range_in(&work, &part)?.count;
-                }
-                response.kvs = kvs;
-                return Ok(response);
-            }
-            part.key = after;
-            if bytes < REQUEST_BYTES_MAX / 2 {
-                part.limit *= 2;
-            } else if bytes > REQUEST_BYTES_MAX * 2 {
-                part.limit = (part.limit / 2).max(1);
-            }
-            part.limit = part.limit.min(total - sent);
-        }
+        self.range(request)
     }
 
     /// A range within a transaction sees what the transaction did so far.

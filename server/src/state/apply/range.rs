@@ -63,36 +63,7 @@ pub(crate) fn range_within(
         bytes_max,
         ..options(request)
     };
-    answer(source, request, &options)
-}
-
-/// Like [`range_within`], for a part of a stream, which has no filters. Its `count` may be too low.
-pub(crate) fn part_within(
-    view: &View,
-    request: &pb::RangeRequest,
-    bytes_max: u64,
-) -> Result<pb::RangeResponse, ReadError> {
-    let mut options = RangeOptions {
-        bytes_max,
-        may_cut_count: true,
-        ..options(request)
-    };
-    // Only a sort needs the key beyond the limit, which the next part would read again.
-    if request.sort_target == SortTarget::Key as i32 {
-        options.limit = usize::try_from(request.limit).unwrap_or(0);
-    }
-
-    let mut response = answer(view, request, &options)?;
-    response.more = response.count > response.kvs.len() as i64;
-    Ok(response)
-}
-
-fn answer(
-    source: &impl Ranged,
-    request: &pb::RangeRequest,
-    options: &RangeOptions,
-) -> Result<pb::RangeResponse, ReadError> {
-    let mut result = source.range_raw(&request.key, &request.range_end, options)?;
+    let mut result = source.range_raw(&request.key, &request.range_end, &options)?;
     filter(&mut result.kvs, request);
     sort(&mut result.kvs, request);
     let limit = usize::try_from(request.limit).unwrap_or(0);

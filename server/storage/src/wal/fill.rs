@@ -1,7 +1,7 @@
 //! Decides when the log's writer fills the next stretch of its segment with zeros.
 //!
 //! A preallocated block is marked as unwritten, so the first sync that reaches it must also write
-//! the file's metadata. Filling pays that once for a stretch, while no write waits.
+//! the file's metadata. Filling pays that once for a stretch, after a group is acknowledged.
 //!
 //! Promises: filling writes each byte twice, so it stops while the log grows faster than
 //! [`BYTES_PER_SECOND_MAX`]. It never reaches a record, and never makes a segment longer.

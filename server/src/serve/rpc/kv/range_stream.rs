@@ -1,7 +1,8 @@
 //! Splits the response to a RangeStream call into parts that are all read at one revision.
 //!
-//! Promises: each part waits for its own share of the budget, and gives it back when it is written.
-//! The next part is read when the connection has taken the last chunk of this one.
+//! Promises: the parts add up to the response to a Range. Each waits for its own share of the
+//! budget, and gives it back when it is written. The next part is read when the connection has
+//! taken the last chunk of this one.
 //!
 //! etcd's client never retries this call, so a part waits much longer for memory than a Range.
 
@@ -11,11 +12,12 @@ use std::time::Duration;
 use ballast_api::codec::encode_framed;
 use ballast_api::etcdserverpb as pb;
 use ballast_storage::ReadError;
+use ballast_storage::mvcc::{RangeOptions, RangeResult};
 use bytes::Bytes;
 use futures::{StreamExt, stream};
 use http::Response;
 use http_body_util::{BodyStream, Full, StreamBody};
-use prost::Message;
+use pb::range_request::SortTarget;
 use tonic::Status;
 use tonic::body::Body;
 
@@ -158,19 +160,6 @@ impl Sender {
     }
 }
 
-fn count_part(
-    context: &Context,
-    request: &pb::RangeRequest,
-) -> Result<pb::RangeStreamResponse, Status> {
-    let answer = apply::range::range(&*context.store.view(), request).map_err(status::from_read)?;
-    let revision = answer.header.map_or(0, |header| header.revision);
-    Ok(part(pb::RangeResponse {
-        header: Some(context.headers.at(revision)),
-        count: answer.count,
-        ..Default::default()
-    }))
-}
-
 /// Reads a range part by part. Each part is a separate read, so a compaction of the revision ends
 /// the stream with an error.
 struct Parts {
@@ -199,8 +188,7 @@ impl Parts {
             ..=0 => i64::MAX,
             limit => limit,
         };
-        // As in etcd, a negative limit returns the whole range in one part, here only if it fits.
-        if !request.count_only && request.limit >= 0 {
+        if !is_one_part(&request) {
             request.limit = STREAM_FIRST_KEYS.min(total);
         }
         Self {
@@ -213,53 +201,73 @@ impl Parts {
     }
 
     fn next(&mut self, context: &Context, bytes_max: u64) -> Result<Next, Status> {
-        if self.request.count_only {
-            self.done = true;
-            return encode_framed(&count_part(context, &self.request)?).map(Next::Encoded);
+        if is_one_part(&self.request) {
+            return self.only_part(context, bytes_max);
         }
 
         let request = &mut self.request;
-        let answer = match read_part(context, request, bytes_max) {
+        let found = match read_part(context, request, bytes_max) {
             Err(ReadError::TooLarge { bytes }) => return Ok(Next::Needs { bytes }),
-            answer => answer.map_err(status::from_read)?,
+            found => found.map_err(status::from_read)?,
         };
-        let head = answer.header.map_or(0, |header| header.revision);
-        let revision = *self.revision.get_or_insert(head);
-        if request.revision == 0 {
+        let revision = *self.revision.get_or_insert(found.revision);
+        if request.revision <= 0 {
             request.revision = revision;
         }
-        let bytes: usize = answer.kvs.iter().map(Message::encoded_len).sum();
-        let next = answer.kvs.last().map(|kv| {
-            let mut next = kv.key.to_vec();
-            next.push(0);
-            next
-        });
-        self.sent += answer.kvs.len() as i64;
-        self.done = !answer.more || self.sent == self.total || next.is_none();
+
+        let more = found.count > found.kvs.len() as i64;
+        self.sent += found.kvs.len() as i64;
+        self.done = !more || self.sent == self.total;
+        if let Some(last) = found.kvs.last() {
+            request.key = [&last.key[..], b"\0"].concat().into();
+        }
+
         let mut response = pb::RangeResponse {
-            kvs: answer.kvs,
+            kvs: found.kvs,
             ..Default::default()
         };
         if self.done {
+            let unsent = if more { count(context, request)? } else { 0 };
             response.header = Some(context.headers.at(revision));
-            response.more = answer.more;
-            // The count covers the whole range: the keys sent, plus those after the last key sent.
-            // With a sort target but no order, each part is sorted separately, so the last key need
-            // not be the greatest. etcd counts the same way.
-            response.count = self.sent;
-            if let (true, Some(next)) = (answer.more, &next) {
-                response.count += count_from(context, request, next)?;
-            }
+            (response.more, response.count) = (more, self.sent + unsent);
         }
-        if let (false, Some(next)) = (self.done, next) {
-            request.key = next.into();
-            if (bytes as u64) < PART_BYTES_MIN {
-                request.limit *= 2;
-            }
-            request.limit = request.limit.min(self.total - self.sent);
+
+        let encoded = encode_part(response)?;
+        if (encoded.len() as u64) < PART_BYTES_MIN {
+            request.limit *= 2;
         }
-        encode_framed(&part(response)).map(Next::Encoded)
+        request.limit = request.limit.min(self.total - self.sent);
+        Ok(Next::Encoded(encoded))
     }
+
+    /// Answers as a Range does, unless that would not fit the member's memory.
+    fn only_part(&mut self, context: &Context, bytes_max: u64) -> Result<Next, Status> {
+        let allowed = context.budget.response_bytes_max();
+        let mut response = match apply::range::range_within(
+            &*context.store.view(),
+            &self.request,
+            bytes_max,
+        ) {
+            Err(ReadError::TooLarge { bytes }) if bytes > allowed => {
+                return Err(Status::resource_exhausted(format!(
+                    "ballast: a sorted RangeStream would hold over {allowed} bytes (half of --response-memory-bytes); sort in the client, or narrow the range"
+                )));
+            }
+            Err(ReadError::TooLarge { bytes }) => return Ok(Next::Needs { bytes }),
+            response => response.map_err(status::from_read)?,
+        };
+
+        let revision = response.header.map_or(0, |header| header.revision);
+        response.header = Some(context.headers.at(revision));
+        self.done = true;
+        encode_part(response).map(Next::Encoded)
+    }
+}
+
+/// A sort target without an order sorts in ascending order, which needs all keys at once. etcd
+/// sorts each part by itself, and then repeats some keys and leaves out others.
+fn is_one_part(request: &pb::RangeRequest) -> bool {
+    request.count_only || request.sort_target != SortTarget::Key as i32
 }
 
 /// Lowers the request's limit until the part has a size that is allowed, and fails with `TooLarge`
@@ -268,39 +276,39 @@ fn read_part(
     context: &Context,
     request: &mut pb::RangeRequest,
     bytes_max: u64,
-) -> Result<pb::RangeResponse, ReadError> {
+) -> Result<RangeResult, ReadError> {
+    let view = context.store.view();
     loop {
         let allowed = match request.limit {
             1 => u64::MAX,
             _ => PART_BYTES_MAX,
         };
-        match apply::range::part_within(&context.store.view(), request, allowed.min(bytes_max)) {
-            Err(ReadError::TooLarge { bytes }) if bytes > allowed => {
-                request.limit = match request.limit {
-                    ..0 => STREAM_FIRST_KEYS,
-                    limit => limit / 2,
-                };
-            }
-            answer => return answer,
+        let options = RangeOptions {
+            revision: request.revision,
+            limit: request.limit as usize,
+            count_only: false,
+            keys_only: request.keys_only,
+            bytes_max: allowed.min(bytes_max),
+            may_cut_count: true,
+        };
+        match view.range(&request.key, &request.range_end, &options) {
+            Err(ReadError::TooLarge { bytes }) if bytes > allowed => request.limit /= 2,
+            found => return found,
         }
     }
 }
 
-/// Counts the keys of the range from `next` on.
-fn count_from(context: &Context, request: &pb::RangeRequest, next: &[u8]) -> Result<i64, Status> {
-    let rest = pb::RangeRequest {
-        key: Bytes::copy_from_slice(next),
-        range_end: request.range_end.clone(),
-        revision: request.revision,
+fn count(context: &Context, request: &pb::RangeRequest) -> Result<i64, Status> {
+    let counting = pb::RangeRequest {
         count_only: true,
-        ..Default::default()
+        ..request.clone()
     };
-    let answer = apply::range::range(&*context.store.view(), &rest).map_err(status::from_read)?;
-    Ok(answer.count)
+    let answer = apply::range::range(&*context.store.view(), &counting);
+    Ok(answer.map_err(status::from_read)?.count)
 }
 
-fn part(range_response: pb::RangeResponse) -> pb::RangeStreamResponse {
-    pb::RangeStreamResponse {
+fn encode_part(range_response: pb::RangeResponse) -> Result<Bytes, Status> {
+    encode_framed(&pb::RangeStreamResponse {
         range_response: Some(range_response),
-    }
+    })
 }
