@@ -112,12 +112,13 @@ async fn a_member_beside_older_peers_names_the_way_up_and_joins_once_they_are_up
 /// The oldest release cannot enforce authentication, so it must never serve such a store's keys.
 #[tokio::test]
 async fn a_learner_of_the_oldest_release_is_refused_until_it_is_upgraded() -> Result<()> {
-    let tree = Program::under_test()?;
+    // The build comes first, because it may outlast the token.
+    let (oldest, tree) = (released::server(OLDEST)?, Program::under_test()?);
     let mut cluster = Mixed::start(&[&tree], &[]).await?;
     cluster.write(0).await?;
     cluster.enable_auth().await?;
 
-    let (index, _) = cluster.add_learner(&released::server(OLDEST)?).await?;
+    let (index, _) = cluster.add_learner(&oldest).await?;
     cluster.wait_for_log(0, REFUSED, 1).await?;
     cluster.write(0).await?;
     cluster.assert_never_served(index);
