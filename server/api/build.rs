@@ -28,7 +28,7 @@ const FILES: &[&str] = &[
 ];
 
 /// The commands of a log entry that are large and rare. Every write moves and keeps an
-/// `InternalRaftRequest`, which with these boxed has a third of the size.
+/// `InternalRaftRequest`, which would otherwise have room for each of them.
 const BOXED_COMMANDS: &[&str] = &[
     "range",
     "authenticate",

@@ -11,7 +11,7 @@
 use std::ops::Range;
 use std::time::Instant;
 
-/// A disk writes this much in about the time of one more sync.
+/// Enough for dozens of small groups, and little enough that a write does not wait long for it.
 const STRETCH_BYTES: u64 = 128 << 10;
 /// The next stretch is filled while this much of the last one is left.
 const SPARE_BYTES: u64 = 32 << 10;
