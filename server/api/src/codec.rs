@@ -30,16 +30,21 @@ fn settings() -> BufferSettings {
 
 /// Encodes an uncompressed message with gRPC's prefix, a flag byte and the length.
 pub fn encode_framed(message: &impl Message) -> Result<Bytes, Status> {
-    let bytes = message.encoded_len();
+    let mut buffer = begin_frame(message.encoded_len())?;
+    message.encode_raw(&mut buffer);
+    Ok(buffer.into())
+}
+
+/// Returns that prefix for a message of this size, in a buffer that has room for the message.
+pub fn begin_frame(bytes: usize) -> Result<Vec<u8>, Status> {
     let length = u32::try_from(bytes).map_err(|_| {
         Status::resource_exhausted(format!("grpc: message too large ({bytes} bytes)"))
     })?;
     let mut buffer = Vec::with_capacity(1 + size_of_val(&length) + bytes);
     buffer.put_u8(0);
     buffer.put_u32(length);
-    message.encode_raw(&mut buffer);
     ENCODED_BYTES.fetch_add(length.into(), Ordering::Relaxed);
-    Ok(buffer.into())
+    Ok(buffer)
 }
 
 /// The codec of all generated services.

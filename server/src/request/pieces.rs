@@ -16,7 +16,7 @@ use bytes::Bytes;
 use futures::future::join;
 use pb::response_op::Response;
 use prost::Message;
-use prost::encoding::{WireType, encode_key, encode_varint, message};
+use prost::encoding::{WireType, encode_key, encode_varint};
 use tokio::sync::{Semaphore, mpsc};
 use tonic::Status;
 
@@ -38,7 +38,7 @@ pub(super) const HELD_BYTES: u64 = 2 << 20;
 
 /// Field numbers: of `RangeResponse`, `DeleteRangeResponse` and `TxnResponse`, and two of
 /// `ResponseOp`.
-const KVS: u32 = 2;
+pub(crate) const KVS: u32 = 2;
 const PREV_KVS: u32 = 3;
 const RESPONSES: u32 = 3;
 const RESPONSE_RANGE: u32 = 1;
@@ -162,10 +162,7 @@ impl Outline {
             match segment {
                 Segment::Encoded(encoded) => piece.extend_from_slice(&encoded),
                 Segment::Keys(field, mut selection) => {
-                    let kvs = selection.read(view, PIECE_BYTES - piece.len())?;
-                    piece.reserve_exact(message::encoded_len_repeated(field, &kvs));
-                    message::encode_repeated(field, &kvs, &mut piece);
-                    if !kvs.is_empty() {
+                    if selection.read(view, field, PIECE_BYTES - piece.len(), &mut piece)? {
                         self.segments.push_front(Segment::Keys(field, selection));
                     }
                 }
@@ -363,10 +360,9 @@ mod tests {
     ) -> Result<pb::RangeResponse, ReadError> {
         let (mut response, mut selection) = select(view, request, 0)?;
         let bytes = response.encoded_len() as u64 + selection.bytes;
-        while let piece @ [_, ..] = &selection.read(&store.view(), random.random_range(1..900))?[..]
-        {
-            response.kvs.extend_from_slice(piece);
-        }
+        let mut pieces = Vec::new();
+        while selection.read(&store.view(), KVS, random.random_range(1..900), &mut pieces)? {}
+        response.merge(&pieces[..]).unwrap();
 
         let measured = (response.encoded_len() as u64, response.kvs.len());
         assert_eq!((bytes, selection.count), measured, "{request:?}");

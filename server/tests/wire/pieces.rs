@@ -90,7 +90,7 @@ async fn a_large_list_is_the_same_in_a_range_a_transaction_a_stream_and_with_gzi
     assert!(inner.succeeded && range_of(&inner.responses[0]).kvs == all);
     assert_eq!(range_of(&responses[1]).kvs, all[..1]);
 
-    // The parts grow over the small values, and must shrink before they reach the large ones.
+    // A part must end before a large value that follows many small ones.
     for limit in [0, -1] {
         let mut kv = server.kv().await.max_decoding_message_size(1 << 20);
         let request = pb::RangeRequest {

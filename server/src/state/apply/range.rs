@@ -126,7 +126,6 @@ fn options(request: &pb::RangeRequest) -> RangeOptions {
         // The index holds no values to sort by.
         keys_only: request.keys_only && request.sort_target != SortTarget::Value as i32,
         bytes_max: 0,
-        may_cut_count: false,
     }
 }
 

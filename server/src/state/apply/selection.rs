@@ -18,7 +18,7 @@ use ballast_storage::{MvccError, ReadError};
 use bytes::Bytes;
 use pb::range_request::{SortOrder, SortTarget};
 use prost::Message;
-use prost::encoding::encoded_len_varint;
+use prost::encoding::{encoded_len_varint, message};
 
 use super::range;
 
@@ -86,15 +86,7 @@ pub(crate) fn select(
     request: &pb::RangeRequest,
     values_max: u64,
 ) -> Result<(pb::RangeResponse, Selection), ReadError> {
-    let mut selection = Selection {
-        at: view.read_revision(request.revision)?,
-        count: 0,
-        bytes: 0,
-        largest_bytes: 0,
-        request: request.clone(),
-        keys: Keys::Ascending(0),
-        is_cached: false,
-    };
+    let mut selection = Selection::empty(view, request)?;
     if request.count_only || target(request) == SortTarget::Value {
         let mut response = range::range_within(view, request, values_max)?;
         let kvs = std::mem::take(&mut response.kvs);
@@ -109,23 +101,10 @@ pub(crate) fn select(
         ..request.clone()
     };
     let mut response = range::range(view, &counting)?;
-    let limit = match usize::try_from(request.limit) {
-        Ok(0) | Err(_) => usize::MAX,
-        Ok(limit) => limit,
-    };
     if is_ascending(request) {
-        scan(view, request, selection.at, |key, record, _| {
-            response.more = selection.count == limit;
-            if response.more {
-                // No key beyond the limit may take the place of one that a compaction drops.
-                selection.request.range_end = Bytes::copy_from_slice(key);
-            } else {
-                selection.add(record.bytes as usize);
-            }
-            !response.more
-        })?;
-        selection.keys = Keys::Ascending(selection.count);
+        response.more = selection.add_ascending(view, u64::MAX)?;
     } else {
+        let limit = limit(request);
         let mut records = sorted(view, request, selection.at)?;
         response.more = records.len() > limit;
         records.truncate(limit);
@@ -136,9 +115,32 @@ pub(crate) fn select(
         selection.keys = Keys::Sorted(records.into_iter());
     }
 
-    selection.is_cached = selection.at == view.revision()
-        && is_worth_caching(selection.bytes, selection.count, response.count);
+    selection.decide_caching(view, response.count);
     Ok((response, selection))
+}
+
+/// Selects the first keys of an ascending range: as many as fit into `bytes_max`, but at least one.
+/// Returns them with the key that follows, if there is one. `range_keys` is the number of keys in
+/// the whole list, of which this is a part.
+pub(crate) fn select_part(
+    view: &View,
+    request: &pb::RangeRequest,
+    bytes_max: u64,
+    range_keys: i64,
+) -> Result<(Selection, Option<Bytes>), ReadError> {
+    let mut selection = Selection::empty(view, request)?;
+    let has_more = selection.add_ascending(view, bytes_max)?;
+    selection.decide_caching(view, range_keys);
+
+    let next_key = has_more.then(|| selection.request.range_end.clone());
+    Ok((selection, next_key))
+}
+
+fn limit(request: &pb::RangeRequest) -> usize {
+    match usize::try_from(request.limit) {
+        Ok(0) | Err(_) => usize::MAX,
+        Ok(limit) => limit,
+    }
 }
 
 /// Visits the keys that pass the filters. The records' `bytes` are those of the response. If only
@@ -200,27 +202,66 @@ fn sorted(view: &View, request: &pb::RangeRequest, at: i64) -> Result<Vec<Record
 }
 
 /// The size of a field with a length and a tag of one byte.
-fn field_bytes(content: usize) -> usize {
+pub(crate) fn field_bytes(content: usize) -> usize {
     1 + encoded_len_varint(content as u64) + content
 }
 
 impl Selection {
+    fn empty(view: &View, request: &pb::RangeRequest) -> Result<Self, MvccError> {
+        Ok(Self {
+            at: view.read_revision(request.revision)?,
+            count: 0,
+            bytes: 0,
+            largest_bytes: 0,
+            request: request.clone(),
+            keys: Keys::Ascending(0),
+            is_cached: false,
+        })
+    }
+
+    /// Adds keys up to the request's limit, and after the first up to `bytes_max`. Returns whether
+    /// the range has more.
+    fn add_ascending(&mut self, view: &View, bytes_max: u64) -> Result<bool, ReadError> {
+        let (request, mut has_more) = (self.request.clone(), false);
+        scan(view, &request, self.at, |key, record, _| {
+            let bytes = self.bytes + field_bytes(record.bytes as usize) as u64;
+            has_more = self.count == limit(&request) || (self.count > 0 && bytes > bytes_max);
+            if has_more {
+                // No further key may take the place of one that a compaction drops.
+                self.request.range_end = Bytes::copy_from_slice(key);
+            } else {
+                self.add(record.bytes as usize);
+            }
+            !has_more
+        })?;
+        self.keys = Keys::Ascending(self.count);
+        Ok(has_more)
+    }
+
+    fn decide_caching(&mut self, view: &View, range_keys: i64) {
+        self.is_cached =
+            self.at == view.revision() && is_worth_caching(self.bytes, self.count, range_keys);
+    }
+
     fn add(&mut self, encoded_bytes: usize) {
         self.count += 1;
         self.largest_bytes = self.largest_bytes.max(encoded_bytes);
         self.bytes += field_bytes(encoded_bytes) as u64;
     }
 
-    /// Reads the next keys, until they have reached `bytes_max`. None are left if it returns none.
-    /// `view` is no older than the one on which the keys were selected. Blocking.
+    /// Appends the next keys to `out` as the repeated `field`, until they have reached `bytes_max`.
+    /// Returns false if none were left. `view` is no older than the one on which the keys were
+    /// selected. Blocking.
     pub(crate) fn read(
         &mut self,
         view: &View,
+        field: u32,
         bytes_max: usize,
-    ) -> Result<Vec<KeyValue>, ReadError> {
+        out: &mut Vec<u8>,
+    ) -> Result<bool, ReadError> {
         let mut bytes = 0;
         let mut has_room_after = |more: usize| {
-            bytes += more;
+            bytes += field_bytes(more);
             bytes < bytes_max
         };
         let (mut kvs, mut records) = (Vec::new(), Vec::new());
@@ -235,7 +276,7 @@ impl Selection {
                         records.push(record.revision());
                     }
                     *left -= 1;
-                    let goes_on = *left > 0 && has_room_after(record.bytes as usize);
+                    let goes_on = has_room_after(record.bytes as usize) && *left > 0;
                     if !goes_on {
                         next = Some([key, b"\0"].concat());
                     }
@@ -273,9 +314,15 @@ impl Selection {
                 }
             }
         }
+
+        out.reserve_exact(bytes);
         if records.is_empty() {
-            return Ok(kvs);
+            message::encode_repeated(field, &kvs, out);
+        } else if self.is_cached {
+            message::encode_repeated(field, &view.values(&records, self.at, true)?, out);
+        } else {
+            view.encode_values(field, &records, self.at, out)?;
         }
-        view.values(&records, self.at, self.is_cached)
+        Ok(bytes > 0)
     }
 }

@@ -91,9 +91,6 @@ impl<E: Engine> Engine for Copied<E> {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
         self.run(|engine| engine.get(key))
     }
-    fn get_many(&self, keys: &[Bytes]) -> Result<Vec<Option<Bytes>>, StorageError> {
-        self.run(|engine| engine.get_many(keys))
-    }
     fn scan(&self, start: &[u8], end: &[u8], bytes_max: usize) -> Result<Pairs, StorageError> {
         self.run(|engine| engine.scan(start, end, bytes_max))
     }

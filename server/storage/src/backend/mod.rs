@@ -118,6 +118,9 @@ pub struct EngineSize {
 /// Key and value pairs, ascending.
 pub type Pairs = Vec<(Bytes, Bytes)>;
 
+/// Gets one value after the other, or None for a key that has none.
+pub type EachValue<'a> = &'a mut dyn FnMut(Option<&[u8]>);
+
 /// The most that [`Engine::scan_contiguous`] preallocates, plus slack for the last pair, which
 /// exceeds the requested size. Growing the buffer would copy it.
 const CONTIGUOUS_BYTES_MAX: usize = 2 << 20;
@@ -138,8 +141,21 @@ pub trait Engine: Send + Sync + std::fmt::Debug {
         self.write(batch)
     }
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError>;
-    /// Returns the values of `keys`, in order, at the cost of one read transaction.
-    fn get_many(&self, keys: &[Bytes]) -> Result<Vec<Option<Bytes>>, StorageError>;
+    /// Lends the values of `keys` to `each`, in order, at the cost of one read transaction.
+    fn visit_many(&self, keys: &[Bytes], each: EachValue<'_>) -> Result<(), StorageError> {
+        for key in keys {
+            each(self.get(key)?.as_deref());
+        }
+        Ok(())
+    }
+    /// Like [`Self::visit_many`], but returns copies.
+    fn get_many(&self, keys: &[Bytes]) -> Result<Vec<Option<Bytes>>, StorageError> {
+        let mut values = Vec::with_capacity(keys.len());
+        self.visit_many(keys, &mut |value| {
+            values.push(value.map(Bytes::copy_from_slice));
+        })?;
+        Ok(values)
+    }
     /// Returns pairs with `start <= key < end`, ascending. Stops after `bytes_max` of keys and
     /// values, but not before the first pair. The scan is not isolated: a concurrent batch may show
     /// only in the later pairs.
@@ -336,9 +352,6 @@ impl Engine for Closed {
         self.refuse("write")
     }
     fn get(&self, _: &[u8]) -> Result<Option<Bytes>, StorageError> {
-        self.refuse("get")
-    }
-    fn get_many(&self, _: &[Bytes]) -> Result<Vec<Option<Bytes>>, StorageError> {
         self.refuse("get")
     }
     fn scan(&self, _: &[u8], _: &[u8], _: usize) -> Result<Pairs, StorageError> {

@@ -49,9 +49,6 @@ impl Engine for Memory {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
         Ok(self.contents().get(key).cloned())
     }
-    fn get_many(&self, keys: &[Bytes]) -> Result<Vec<Option<Bytes>>, StorageError> {
-        keys.iter().map(|key| self.get(key)).collect()
-    }
     fn scan(&self, _: &[u8], _: &[u8], _: usize) -> Result<Pairs, StorageError> {
         Ok(self.contents().into_iter().collect())
     }

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use ballast_api::mvccpb::KeyValue;
 use bytes::{Bytes, BytesMut};
 use prost::Message;
+use prost::encoding::{WireType, encode_key, encode_varint, message};
 
 use crate::backend::{Engine, Pairs, pack_uncompressed};
 use crate::committer::{PendingRecord, put_record_key};
@@ -53,53 +54,87 @@ impl Shared {
         revisions: &[Revision],
         keep: bool,
     ) -> Result<Vec<Option<Arc<KeyValue>>>, StorageError> {
-        let mut out: Vec<Option<Arc<KeyValue>>> = Vec::with_capacity(revisions.len());
-        let mut missed = Vec::new();
-        for (i, revision) in revisions.iter().enumerate() {
-            let found = txn_writes
-                .get(revision.sub as usize)
-                .filter(|record| record.revision == *revision)
-                .map(|record| Arc::clone(&record.kv))
-                .or_else(|| self.values.get(*revision));
-            if found.is_none() {
-                missed.push(i);
-            }
-            out.push(found);
-        }
-        if missed.is_empty() {
-            return Ok(out);
-        }
-        let wanted: Vec<Revision> = missed.iter().map(|i| revisions[*i]).collect();
-        let mut in_engine = Vec::new();
-        for (i, pending) in missed.into_iter().zip(self.committer.records(&wanted)) {
-            match pending {
-                Some(record) if !record.tombstone => out[i] = Some(record.kv),
-                Some(_) => {}
-                None => in_engine.push(i),
-            }
-        }
-        let keys: Vec<Bytes> = in_engine
-            .iter()
-            .map(|i| record_key(revisions[*i]))
-            .collect();
+        let mut found = self.find_in_memory(txn_writes, revisions);
+        let keys = missed_keys(&found, revisions);
         if keys.is_empty() {
-            return Ok(out);
+            return Ok(found);
         }
-        let mut kept = Vec::new();
+
         let values = disk_waits::run(|| self.committer.engine().get_many(&keys))?;
-        for (i, value) in in_engine.into_iter().zip(values) {
-            if let Some(value) = value {
-                let kv = Arc::new(self.decode(revisions[i], value)?);
-                if keep {
-                    kept.push((revisions[i], Arc::clone(&kv)));
-                }
-                out[i] = Some(kv);
+        let missed = (found.iter_mut().zip(revisions)).filter(|(place, _)| place.is_none());
+        let mut kept = Vec::new();
+        for ((place, &revision), value) in missed.zip(values) {
+            let Some(value) = value else { continue };
+            let kv = place.insert(Arc::new(self.decode(revision, value)?));
+            if keep {
+                kept.push((revision, Arc::clone(kv)));
             }
         }
         if keep {
             self.values.insert_missed(kept);
         }
-        Ok(out)
+        Ok(found)
+    }
+
+    /// Appends puts to `out` as the repeated `field` of a message. The engine stores them in that
+    /// encoding, so its records are not decoded. Returns the first that was found nowhere.
+    pub(super) fn encode(
+        &self,
+        field: u32,
+        revisions: &[Revision],
+        out: &mut Vec<u8>,
+    ) -> Result<Option<Revision>, StorageError> {
+        let found = self.find_in_memory(&[], revisions);
+        let keys = missed_keys(&found, revisions);
+
+        let mut left = found.iter().zip(revisions);
+        let mut encode_until_missed = |out: &mut Vec<u8>| loop {
+            match left.next()? {
+                (Some(kv), _) => message::encode(field, &**kv, out),
+                (None, revision) => return Some(*revision),
+            }
+        };
+        let mut missing = None;
+        let mut encode_stored = |stored: Option<&[u8]>| {
+            let revision = encode_until_missed(out);
+            if let Some(stored) = stored {
+                encode_key(field, WireType::LengthDelimited, out);
+                encode_varint(stored.len() as u64, out);
+                out.extend_from_slice(stored);
+            } else {
+                missing = missing.or(revision);
+            }
+        };
+
+        if !keys.is_empty() {
+            disk_waits::run(|| (self.committer.engine()).visit_many(&keys, &mut encode_stored))?;
+        }
+        encode_until_missed(out);
+        Ok(missing)
+    }
+
+    /// Looks up puts in `txn_writes`, the cache and the overlay.
+    fn find_in_memory(
+        &self,
+        txn_writes: &[PendingRecord],
+        revisions: &[Revision],
+    ) -> Vec<Option<Arc<KeyValue>>> {
+        let own_or_cached = |&revision: &Revision| {
+            (txn_writes.get(revision.sub as usize))
+                .filter(|record| record.revision == revision)
+                .map(|record| Arc::clone(&record.kv))
+                .or_else(|| self.values.get(revision))
+        };
+        let mut found: Vec<_> = revisions.iter().map(own_or_cached).collect();
+
+        let uncached: Vec<_> = missed(&found, revisions).collect();
+        if !uncached.is_empty() {
+            let places = found.iter_mut().filter(|place| place.is_none());
+            for (place, pending) in places.zip(self.committer.records(&uncached)) {
+                *place = pending.filter(|put| !put.tombstone).map(|put| put.kv);
+            }
+        }
+        found
     }
 
     pub(super) fn decode(
@@ -208,6 +243,16 @@ impl Shared {
             what: "its key is not a revision".to_owned(),
         })
     }
+}
+
+/// The revisions for which nothing was found.
+fn missed<T>(found: &[Option<T>], revisions: &[Revision]) -> impl Iterator<Item = Revision> {
+    let pairs = found.iter().zip(revisions);
+    pairs.filter_map(|(kv, revision)| kv.is_none().then_some(*revision))
+}
+
+fn missed_keys<T>(found: &[Option<T>], revisions: &[Revision]) -> Vec<Bytes> {
+    missed(found, revisions).map(record_key).collect()
 }
 
 /// The engine key of the put at `revision`.

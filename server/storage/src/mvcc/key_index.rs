@@ -39,14 +39,17 @@ struct Chunk {
     records: Box<[Record]>,
     /// The sum of `bytes` over `records`.
     bytes: u64,
+    /// Whether any of these records, or of the older ones, may have a lease.
+    has_leases: bool,
     older: Option<Arc<Chunk>>,
 }
 
 impl Chunk {
-    fn new(records: Vec<Record>, older: Option<Arc<Chunk>>) -> Self {
+    fn new(records: Vec<Record>, has_leases: bool, older: Option<Arc<Chunk>>) -> Self {
         Self {
             bytes: records.iter().map(|record| u64::from(record.bytes)).sum(),
             records: records.into(),
+            has_leases,
             older,
         }
     }
@@ -95,6 +98,19 @@ impl KeyIndex {
         self.lease
     }
 
+    /// The lease of the record that is visible at `revision`. None if only that record knows it,
+    /// because it has been replaced and the key has had leases.
+    pub fn lease_at(&self, revision: i64) -> Option<i64> {
+        if self.head.main <= revision {
+            return Some(self.lease);
+        }
+        (!self.older_have_leases()).then_some(0)
+    }
+
+    fn older_have_leases(&self) -> bool {
+        self.older.as_ref().is_some_and(|chunk| chunk.has_leases)
+    }
+
     /// Returns a copy with `head` added as the newest record.
     #[must_use]
     pub fn with(&self, head: Record, lease: i64) -> Self {
@@ -102,10 +118,11 @@ impl KeyIndex {
             head.revision() > self.head.revision(),
             "revisions only grow"
         );
+        let has_leases = self.lease != 0 || self.older_have_leases();
         Self {
             head,
             lease,
-            older: Some(push(self.older.as_ref(), self.head)),
+            older: Some(push(self.older.as_ref(), self.head, has_leases)),
         }
     }
 
@@ -210,7 +227,8 @@ impl KeyIndex {
         dropped.extend(records[..kept_from].iter().map(Record::revision));
         let kept = &records[kept_from..];
         let (head, older) = kept.split_last()?;
-        let older = (!older.is_empty()).then(|| Arc::new(Chunk::new(older.to_vec(), None)));
+        let chunk = || Arc::new(Chunk::new(older.to_vec(), self.older_have_leases(), None));
+        let older = (!older.is_empty()).then(chunk);
         Some(Self {
             head: *head,
             lease: self.lease,
@@ -225,15 +243,15 @@ impl KeyIndex {
     }
 }
 
-fn push(top: Option<&Arc<Chunk>>, record: Record) -> Arc<Chunk> {
+fn push(top: Option<&Arc<Chunk>>, record: Record, has_leases: bool) -> Arc<Chunk> {
     let mut chunk = match top {
         Some(top) if top.records.len() < CHUNK_MIN => {
             let mut records = Vec::with_capacity(top.records.len() + 1);
             records.extend_from_slice(&top.records);
             records.push(record);
-            return Arc::new(Chunk::new(records, top.older.clone()));
+            return Arc::new(Chunk::new(records, has_leases, top.older.clone()));
         }
-        _ => Chunk::new(vec![record], top.cloned()),
+        _ => Chunk::new(vec![record], has_leases, top.cloned()),
     };
     // Merge as in a binary counter: older chunks are larger, so there are O(log n) of them.
     while let Some(older) = chunk.older.take() {
@@ -242,7 +260,8 @@ fn push(top: Option<&Arc<Chunk>>, record: Record) -> Arc<Chunk> {
                 let mut records = Vec::with_capacity(oldest.records.len() + older.records.len());
                 records.extend_from_slice(&oldest.records);
                 records.extend_from_slice(&older.records);
-                chunk.older = Some(Arc::new(Chunk::new(records, oldest.older.clone())));
+                let merged = Chunk::new(records, older.has_leases, oldest.older.clone());
+                chunk.older = Some(Arc::new(merged));
             }
             _ => {
                 chunk.older = Some(older);
@@ -345,6 +364,22 @@ mod tests {
             );
             assert!(example().has_garbage(at) || gone.is_empty(), "at {at}");
         }
+    }
+
+    #[test]
+    fn the_lease_of_a_replaced_record_is_known_only_if_the_key_has_had_none() {
+        let mut key = key(&[put(1, 1, 1), put(2, 1, 2)]).with(put(3, 1, 3), 7);
+        assert_eq!([2, 3].map(|at| key.lease_at(at)), [Some(0), Some(7)]);
+
+        // The lease must be remembered through new chunks, their merges and a compaction.
+        for main in 4..100 {
+            key = key.with(put(main, 1, main), 0);
+            assert_eq!([3, main].map(|at| key.lease_at(at)), [None, Some(0)]);
+        }
+        let compacted = |at| key.compact(at, &mut Vec::new()).unwrap();
+        assert_eq!(compacted(3).lease_at(3), None);
+        let replaced = compacted(99).with(put(100, 1, 100), 0);
+        assert_eq!(replaced.lease_at(99), Some(0));
     }
 
     #[test]

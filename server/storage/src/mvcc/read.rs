@@ -46,14 +46,11 @@ pub struct RangeOptions {
     /// 0 means no limit.
     pub limit: usize,
     pub count_only: bool,
-    /// Leaves out the values. The index has all other fields, except the lease of a version that
-    /// has since been replaced or deleted. Only such a version's record is read.
+    /// Leaves out the values. The index has all other fields, except the leases of replaced or
+    /// deleted versions. Their records are read, if the key has had a lease.
     pub keys_only: bool,
     /// If the result exceeds this size, fail with `TooLarge` before reading it. 0 means no limit.
     pub bytes_max: u64,
-    /// Lets `count` end at the first key beyond the limit. For an earlier revision, counting the
-    /// others may take a scan of the range.
-    pub may_cut_count: bool,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -183,7 +180,7 @@ impl View {
     }
 
     /// Calls `visit` for each key of the span that exists at `at`, ascending, until it returns
-    /// false. Reads the index alone, so `visit` gets the lease only of a key's newest record.
+    /// false. Reads the index alone, so `visit` may lack the lease of a replaced record.
     ///
     /// Below the compact revision it leaves out the keys whose records the compaction has dropped.
     /// A cursor that has yet to read `at + 1` delays that.
@@ -207,17 +204,36 @@ impl View {
         self.shared.demand.note_request();
         let found = self.shared.fetch(&[], records, keep)?;
         let values = records.iter().zip(found).map(|(record, kv)| {
-            let compact_revision = || self.shared.newest.load().compact_revision;
-            match kv {
-                Some(kv) => Ok(Arc::unwrap_or_clone(kv)),
-                None if at >= compact_revision() => Err(self.shared.lost(*record).into()),
-                None => {
-                    let compact_revision = compact_revision();
-                    Err(MvccError::Compacted { compact_revision }.into())
-                }
-            }
+            kv.map(Arc::unwrap_or_clone)
+                .ok_or_else(|| self.explain_missing(*record, at))
         });
         values.collect()
+    }
+
+    /// Like [`Self::values`], but appends the records to `out` as the repeated `field` of a
+    /// message, and caches none. After an error, `out` is of no use.
+    pub fn encode_values(
+        &self,
+        field: u32,
+        records: &[Revision],
+        at: i64,
+        out: &mut Vec<u8>,
+    ) -> Result<(), ReadError> {
+        self.shared.demand.note_request();
+        match self.shared.encode(field, records, out)? {
+            Some(missing) => Err(self.explain_missing(missing, at)),
+            None => Ok(()),
+        }
+    }
+
+    /// A record that was current at `at` is gone: a compaction has deleted it, or it is lost.
+    fn explain_missing(&self, record: Revision, at: i64) -> ReadError {
+        let compact_revision = self.shared.newest.load().compact_revision;
+        if at >= compact_revision {
+            self.shared.lost(record).into()
+        } else {
+            MvccError::Compacted { compact_revision }.into()
+        }
     }
 
     /// The keys that exist in a span, ascending, from the index alone.
@@ -447,8 +463,6 @@ pub(super) fn range(
     }
     let count = if all {
         seen as i64
-    } else if options.may_cut_count && at < revision {
-        seen as i64 + 1
     } else {
         count(keyspace, recent, &span, at)
     };
@@ -481,19 +495,18 @@ pub fn is_worth_caching(page_bytes: u64, page_keys: usize, range_keys: i64) -> b
 }
 
 /// Calls `visit` for each key of the span that exists at `at`, ascending, until it returns false.
-/// Its last argument is the lease, if the record is the key's newest.
+/// Its last argument is the lease, if the index knows it.
 fn for_each(
     keyspace: &Keyspace,
     span: &Span<'_>,
     at: i64,
     mut visit: impl FnMut(&[u8], Record, Option<i64>) -> bool,
 ) {
-    let lease_at = |index: &KeyIndex| (index.head().main <= at).then(|| index.lease());
     if span.single {
         if let Some(index) = keyspace.tree.get(span.start)
             && let Some(record) = index.at(at)
         {
-            visit(span.start, record, lease_at(index));
+            visit(span.start, record, index.lease_at(at));
         }
         return;
     }
@@ -511,7 +524,7 @@ fn for_each(
         let (record, lease) = if current {
             (Some(*index.head()), Some(index.lease()))
         } else {
-            (index.at(at), lease_at(index))
+            (index.at(at), index.lease_at(at))
         };
         if record.is_some_and(|record| !visit(key, record, lease)) {
             return;
@@ -584,30 +597,6 @@ mod tests {
         };
         assert_eq!(cached_after_page_until(b"1"), 0);
         assert!(cached_after_page_until(b"001") >= 10 * VALUE_BYTES);
-    }
-
-    #[test]
-    fn a_count_that_may_be_cut_still_tells_whether_keys_follow() {
-        let dir = tempfile::tempdir().unwrap();
-        let store = open(dir.path());
-        for key in ["a", "b", "c", "d", "e"] {
-            let mut txn = store.begin(next(&store));
-            txn.put(key.into(), Bytes::new(), 0).unwrap();
-            txn.commit();
-        }
-
-        // The revision has four of the keys.
-        let count = |limit, may_cut_count| {
-            let options = RangeOptions {
-                revision: 5,
-                limit,
-                may_cut_count,
-                ..RangeOptions::default()
-            };
-            store.view().range(b"a", b"z", &options).unwrap().count
-        };
-        assert_eq!([1, 3, 4, 9].map(|limit| count(limit, true)), [2, 4, 4, 4]);
-        assert_eq!(count(1, false), 4);
     }
 
     #[test]

@@ -9,38 +9,42 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ballast_api::codec::encode_framed;
+use ballast_api::codec::{begin_frame, encode_framed};
 use ballast_api::etcdserverpb as pb;
 use ballast_storage::ReadError;
-use ballast_storage::mvcc::{RangeOptions, RangeResult};
+use ballast_storage::mvcc::View;
 use bytes::Bytes;
 use futures::{StreamExt, stream};
 use http::Response;
 use http_body_util::{BodyStream, Full, StreamBody};
 use pb::range_request::SortTarget;
+use prost::Message;
+use prost::encoding::{WireType, encode_key, encode_varint};
 use tonic::Status;
 use tonic::body::Body;
 
 use crate::request::admission::budget::{SMALL_RESPONSE_BYTES, Share, TINY_RESPONSE_BYTES};
 use crate::request::admission::fair_share::Work;
 use crate::request::held_body::HeldBody;
+use crate::request::pieces::KVS;
 use crate::request::{Context, status};
 use crate::serve::rpc::wire::direct::{response, success};
 use crate::serve::rpc::wire::gzip::Uncompressed;
 use crate::serve::rpc::wire::messages::status_frame;
 use crate::state::apply;
+use crate::state::apply::selection::{Selection, field_bytes, select_part};
 use crate::state::auth::{Access, Epoch, Need, Principal};
 use crate::telemetry::spans::Child;
 use crate::transport::caller::Caller;
 use crate::transport::net::last_read::LastRead;
 
-/// Keys in the first part. Later parts adapt to the size of the previous one.
-const STREAM_FIRST_KEYS: i64 = 10;
-/// A part is read with fewer keys if it would be larger. The connection takes such a part whole and
-/// without a copy, and writes it while the next is read.
-const PART_BYTES_MAX: u64 = SMALL_RESPONSE_BYTES;
-/// After a smaller part, the next has twice as many keys.
-const PART_BYTES_MIN: u64 = PART_BYTES_MAX / 3;
+/// Keys in the first part, as in etcd.
+const FIRST_PART_KEYS: i64 = 10;
+/// The keys of a part take at most this much, unless it has only one. The connection takes such a
+/// part whole and without a copy, and writes it while the next is read.
+const PART_BYTES_MAX: u64 = SMALL_RESPONSE_BYTES / 2;
+/// The number of the only field of `RangeStreamResponse`.
+const RANGE_RESPONSE: u32 = 1;
 /// How long a part waits for memory. That outlasts kube-apiserver's timeout for a list, a minute,
 /// but not the five minutes for which it keeps a revision.
 const MEMORY_WAIT_MAX: Duration = Duration::from_mins(2);
@@ -81,7 +85,7 @@ pub(super) fn respond(
         checked: None,
         is_small,
         last_read: last_read.clone(),
-        parts: Parts::new(request),
+        parts: Parts::new(request, usage.live.into()),
         _span: span,
     };
 
@@ -131,7 +135,7 @@ impl Sender {
         let (context, account) = (&*self.context, &self.caller.account);
         let (mut share, mut bytes_max) = (None, TINY_RESPONSE_BYTES);
         loop {
-            let request = self.parts.request.clone();
+            let request = self.parts.likely_request();
             let work = Work::Range(&request);
             let admission = context.wait_for_share(&self.caller, self.user.name(), work);
             let admission = admission.await?;
@@ -163,10 +167,12 @@ impl Sender {
 /// Reads a range part by part. Each part is a separate read, so a compaction of the revision ends
 /// the stream with an error.
 struct Parts {
-    /// The request for the next part.
+    /// The request for the keys that are left.
     request: pb::RangeRequest,
-    /// The client's limit on the number of keys.
-    total: i64,
+    /// The number of keys in the range when the call began.
+    range_keys: i64,
+    /// The number of keys in the last part.
+    last_keys: i64,
     /// The store's revision when the first part was read.
     revision: Option<i64>,
     sent: i64,
@@ -183,21 +189,27 @@ enum Next {
 }
 
 impl Parts {
-    fn new(mut request: pb::RangeRequest) -> Self {
-        let total = match request.limit {
-            ..=0 => i64::MAX,
-            limit => limit,
-        };
-        if !is_one_part(&request) {
-            request.limit = STREAM_FIRST_KEYS.min(total);
+    fn new(mut request: pb::RangeRequest, range_keys: i64) -> Self {
+        if request.limit <= 0 && !is_one_part(&request) {
+            request.limit = i64::MAX;
         }
         Self {
             request,
-            total,
+            range_keys,
+            last_keys: FIRST_PART_KEYS,
             revision: None,
             sent: 0,
             done: false,
         }
+    }
+
+    /// A request that costs about as much as the next part.
+    fn likely_request(&self) -> pb::RangeRequest {
+        let mut request = self.request.clone();
+        if !is_one_part(&request) {
+            request.limit = request.limit.min(self.last_keys);
+        }
+        request
     }
 
     fn next(&mut self, context: &Context, bytes_max: u64) -> Result<Next, Status> {
@@ -205,39 +217,45 @@ impl Parts {
             return self.only_part(context, bytes_max);
         }
 
-        let request = &mut self.request;
-        let found = match read_part(context, request, bytes_max) {
-            Err(ReadError::TooLarge { bytes }) => return Ok(Next::Needs { bytes }),
-            found => found.map_err(status::from_read)?,
+        // A call that names no revision must not lose its first part to a compaction.
+        let store = &context.store;
+        let _cursor = (self.sent == 0).then(|| store.cursor(store.view().revision() + 1));
+
+        // The index has the sizes, so nothing is read for a part that must wait for memory.
+        let view = store.view();
+        let asked = match self.sent {
+            0 => &self.likely_request(),
+            _ => &self.request,
         };
-        let revision = *self.revision.get_or_insert(found.revision);
-        if request.revision <= 0 {
-            request.revision = revision;
+        let (selection, next_key) = select_part(&view, asked, PART_BYTES_MAX, self.range_keys)
+            .map_err(status::from_read)?;
+        let bytes = selection.bytes;
+        if bytes > bytes_max {
+            return Ok(Next::Needs { bytes });
         }
 
-        let more = found.count > found.kvs.len() as i64;
-        self.sent += found.kvs.len() as i64;
-        self.done = !more || self.sent == self.total;
-        if let Some(last) = found.kvs.last() {
-            request.key = [&last.key[..], b"\0"].concat().into();
+        let revision = *self.revision.get_or_insert(view.revision());
+        self.last_keys = selection.count as i64;
+        self.sent += self.last_keys;
+        self.request.limit -= self.last_keys;
+        self.request.revision = selection.at;
+        let more = next_key.is_some();
+        if let Some(next_key) = next_key {
+            self.request.key = next_key;
         }
 
-        let mut response = pb::RangeResponse {
-            kvs: found.kvs,
-            ..Default::default()
-        };
+        let mut rest = pb::RangeResponse::default();
+        self.done = !more || self.request.limit == 0;
         if self.done {
-            let unsent = if more { count(context, request)? } else { 0 };
-            response.header = Some(context.headers.at(revision));
-            (response.more, response.count) = (more, self.sent + unsent);
+            let unsent = if more {
+                count(&view, &self.request)?
+            } else {
+                0
+            };
+            rest.header = Some(context.headers.at(revision));
+            (rest.more, rest.count) = (more, self.sent + unsent);
         }
-
-        let encoded = encode_part(response)?;
-        if (encoded.len() as u64) < PART_BYTES_MIN {
-            request.limit *= 2;
-        }
-        request.limit = request.limit.min(self.total - self.sent);
-        Ok(Next::Encoded(encoded))
+        read_part(&view, selection, &rest).map(Next::Encoded)
     }
 
     /// Answers as a Range does, unless that would not fit the member's memory.
@@ -260,7 +278,8 @@ impl Parts {
         let revision = response.header.map_or(0, |header| header.revision);
         response.header = Some(context.headers.at(revision));
         self.done = true;
-        encode_part(response).map(Next::Encoded)
+        let range_response = Some(response);
+        encode_framed(&pb::RangeStreamResponse { range_response }).map(Next::Encoded)
     }
 }
 
@@ -270,45 +289,35 @@ fn is_one_part(request: &pb::RangeRequest) -> bool {
     request.count_only || request.sort_target != SortTarget::Key as i32
 }
 
-/// Lowers the request's limit until the part has a size that is allowed, and fails with `TooLarge`
-/// if that is over `bytes_max`. The index has the sizes, so nothing is read for such a part.
+/// Reads the keys straight into a message, which ends with the fields of `rest`.
 fn read_part(
-    context: &Context,
-    request: &mut pb::RangeRequest,
-    bytes_max: u64,
-) -> Result<RangeResult, ReadError> {
-    let view = context.store.view();
-    loop {
-        let allowed = match request.limit {
-            1 => u64::MAX,
-            _ => PART_BYTES_MAX,
-        };
-        let options = RangeOptions {
-            revision: request.revision,
-            limit: request.limit as usize,
-            count_only: false,
-            keys_only: request.keys_only,
-            bytes_max: allowed.min(bytes_max),
-            may_cut_count: true,
-        };
-        match view.range(&request.key, &request.range_end, &options) {
-            Err(ReadError::TooLarge { bytes }) if bytes > allowed => request.limit /= 2,
-            found => return found,
-        }
+    view: &View,
+    mut selection: Selection,
+    rest: &pb::RangeResponse,
+) -> Result<Bytes, Status> {
+    let response_bytes = selection.bytes as usize + rest.encoded_len();
+    let mut part = begin_frame(field_bytes(response_bytes))?;
+    encode_key(RANGE_RESPONSE, WireType::LengthDelimited, &mut part);
+    encode_varint(response_bytes as u64, &mut part);
+
+    let end = part.len() + response_bytes;
+    (selection.read(view, KVS, usize::MAX, &mut part)).map_err(status::from_read)?;
+    rest.encode_raw(&mut part);
+
+    // The client would take a message of another length for other keys.
+    if part.len() != end {
+        return Err(Status::internal(
+            "ballast: a record differs in size from its entry in the index",
+        ));
     }
+    Ok(part.into())
 }
 
-fn count(context: &Context, request: &pb::RangeRequest) -> Result<i64, Status> {
+fn count(view: &View, request: &pb::RangeRequest) -> Result<i64, Status> {
     let counting = pb::RangeRequest {
         count_only: true,
         ..request.clone()
     };
-    let answer = apply::range::range(&*context.store.view(), &counting);
+    let answer = apply::range::range(view, &counting);
     Ok(answer.map_err(status::from_read)?.count)
-}
-
-fn encode_part(range_response: pb::RangeResponse) -> Result<Bytes, Status> {
-    encode_framed(&pb::RangeStreamResponse {
-        range_response: Some(range_response),
-    })
 }

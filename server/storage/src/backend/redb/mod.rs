@@ -56,8 +56,8 @@ use super::current::present_path;
 use super::overlay::Overlay;
 use super::tally::Digest;
 use super::{
-    Batch, Engine, EngineSize, Pairs, RESERVED_PREFIX, SIZE_MIN, STAT_BLOCK_BYTES, Tally,
-    catch_panic, pack_all_uncompressed,
+    Batch, EachValue, Engine, EngineSize, Pairs, RESERVED_PREFIX, SIZE_MIN, STAT_BLOCK_BYTES,
+    Tally, catch_panic, pack_all_uncompressed,
 };
 use crate::error::{Cause, StorageError};
 use crate::schema::{self, Table};
@@ -377,29 +377,26 @@ impl Redb {
         Ok(Some(self.database().begin_read()?))
     }
 
-    fn values(&self, keys: &[impl AsRef<[u8]>]) -> Result<Vec<Option<Bytes>>, Fault> {
+    fn values(&self, keys: &[impl AsRef<[u8]>], each: EachValue<'_>) -> Result<(), Fault> {
         let txn = self.database().begin_read()?;
-        let mut out = Vec::with_capacity(keys.len());
         for run in keys.chunk_by(|a, b| a.as_ref().first() == b.as_ref().first()) {
             let keys = run.iter().map(AsRef::as_ref);
             if let Some(records) = &self.records
                 && Table::Key.has(run[0].as_ref())
             {
-                out.extend(records.get_many(&txn, keys)?);
+                records.visit_many(&txn, keys, each)?;
                 continue;
             }
+
             let table = txn.open_table(TABLE)?;
             for key in keys {
-                out.push(match table.get(key)? {
-                    Some(stored) => Some(Bytes::copy_from_slice(verify_checksum(
-                        key,
-                        stored.value(),
-                    )?)),
-                    None => None,
-                });
+                match table.get(key)? {
+                    Some(stored) => each(Some(verify_checksum(key, stored.value())?)),
+                    None => each(None),
+                }
             }
         }
-        Ok(out)
+        Ok(())
     }
 
     fn pairs(
@@ -487,12 +484,14 @@ impl Engine for Redb {
     }
 
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
-        let found = self.run("get", || self.values(&[key]))?;
-        Ok(found.into_iter().next().flatten())
+        let mut found = None;
+        let mut copy = |value: Option<&[u8]>| found = value.map(Bytes::copy_from_slice);
+        self.run("get", || self.values(&[key], &mut copy))?;
+        Ok(found)
     }
 
-    fn get_many(&self, keys: &[Bytes]) -> Result<Vec<Option<Bytes>>, StorageError> {
-        self.run("get", || self.values(keys))
+    fn visit_many(&self, keys: &[Bytes], each: EachValue<'_>) -> Result<(), StorageError> {
+        self.run("get", || self.values(keys, each))
     }
 
     fn scan(&self, start: &[u8], end: &[u8], bytes_max: usize) -> Result<Pairs, StorageError> {

@@ -24,7 +24,7 @@ use super::blocks::{self, Fault, Reader};
 use super::compress::{Compressor, Dictionaries};
 use super::{CHECKSUM_BYTES, Totals, error_of};
 use crate::backend::tally::Digest;
-use crate::backend::{Batch, Pairs};
+use crate::backend::{Batch, EachValue, Pairs};
 use crate::error::StorageError;
 use crate::schema::Table;
 
@@ -129,24 +129,24 @@ impl Records {
         })
     }
 
-    pub(super) fn get_many<'a>(
+    pub(super) fn visit_many<'a>(
         &self,
         txn: &ReadTransaction,
         keys: impl Iterator<Item = &'a [u8]>,
-    ) -> Result<Vec<Option<Bytes>>, Fault> {
+        each: EachValue<'_>,
+    ) -> Result<(), Fault> {
         let mut reader = Reader::new(txn.open_table(blocks::TABLE)?);
-        keys.map(|key| {
-            reader.get(key, |stored| {
-                // A compressed record stays in the buffer that it is decompressed into.
-                let mut buffer = Vec::new();
-                let length = unpack(&self.dictionaries, key, stored, &mut buffer)?.len();
-                if buffer.is_empty() {
-                    buffer = stored[..length].to_vec();
-                }
-                Ok(buffer.into())
-            })
-        })
-        .collect()
+        let mut buffer = Vec::new();
+        for key in keys {
+            let found = reader.get(key, |stored| {
+                each(Some(unpack(&self.dictionaries, key, stored, &mut buffer)?));
+                Ok(())
+            })?;
+            if found.is_none() {
+                each(None);
+            }
+        }
+        Ok(())
     }
 
     /// Calls `each` for the records with `start <= key < end`, until it breaks.

@@ -391,10 +391,6 @@ impl Engine for Sled {
         self.read("get", key)
     }
 
-    fn get_many(&self, keys: &[Bytes]) -> Result<Vec<Option<Bytes>>, StorageError> {
-        keys.iter().map(|key| self.read("get", key)).collect()
-    }
-
     fn scan(&self, start: &[u8], end: &[u8], bytes_max: usize) -> Result<Pairs, StorageError> {
         let end = end.min(&[RESERVED_PREFIX][..]);
         if start >= end {
