@@ -460,9 +460,22 @@ impl Connection {
         &self,
         revision: i64,
     ) -> Result<Streaming<FollowResponse>, ClientError> {
-        let format = ballast_archive::FORMAT;
-        let request = FollowRequest { revision, format };
-        let call = async |channel| archive_client(channel).follow(request).await;
+        self.follow_range(revision, RangeRequest::default()).await
+    }
+
+    /// Like [`Self::follow`], but the stream may lack revisions that change no key of `range`.
+    pub(crate) async fn follow_range(
+        &self,
+        revision: i64,
+        range: RangeRequest,
+    ) -> Result<Streaming<FollowResponse>, ClientError> {
+        let request = FollowRequest {
+            revision,
+            format: ballast_archive::FORMAT,
+            key: range.key,
+            range_end: range.range_end,
+        };
+        let call = async |channel| archive_client(channel).follow(request.clone()).await;
         self.call(call).await
     }
 }

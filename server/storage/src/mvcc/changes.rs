@@ -85,6 +85,14 @@ impl View {
 }
 
 impl Changes<'_> {
+    /// The main revisions of the changes, ascending, and each once.
+    pub fn revisions(&self) -> Vec<i64> {
+        let mut revisions: Vec<_> = self.found.iter().map(|change| change.record.main).collect();
+        revisions.sort_unstable();
+        revisions.dedup();
+        revisions
+    }
+
     /// Reads the events in the order of their revisions, and returns them with the last revision
     /// that they cover. Once `is_late` says so, it stops between two revisions. Fails with
     /// `Compacted` if a compaction has deleted one of their records since.

@@ -1,8 +1,8 @@
 //! Reads every revision in order for an archive, and tells which leases and users have changed.
 //!
-//! Promises: a cursor skips nothing: it fails with `Compacted` once records that it has not read
-//! may be gone. It reads past the compact revision, and delays the deletion of its records by at
-//! most [`WAIT_MAX`] for each compaction. It never delays a write.
+//! Promises: a cursor skips nothing unasked: it fails with `Compacted` once records that it has not
+//! read may be gone. It reads past the compact revision, and delays the deletion of its records by
+//! at most [`WAIT_MAX`] for each compaction. It never delays a write.
 //!
 //! A large range opens one without reading it, for that delay alone, in which the index keeps those
 //! records too.
@@ -162,6 +162,11 @@ impl Cursor {
     /// Whether the last read stopped inside a revision.
     pub fn is_within_revision(&self) -> bool {
         self.next.sub > 0
+    }
+
+    /// Leaves out what is left of the revisions before this one.
+    pub fn skip_to(&mut self, revision: i64) {
+        self.next = self.next.max(Revision::new(revision, 0));
     }
 
     /// Returns the next events of about `bytes_max`, up to a revision that the store has reached.

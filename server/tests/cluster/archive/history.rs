@@ -4,8 +4,11 @@ use std::fs;
 use std::process::Stdio;
 use std::time::Duration;
 
+use ballast_api::ballast::v1::FollowRequest;
+use ballast_api::ballast::v1::archive_client::ArchiveClient;
 use ballast_api::etcdserverpb as pb;
 use ballast_archive::clock;
+use ballast_archive::segment::revision_of;
 use ballast_testkit::dynamic::{Session, password};
 use ballast_testkit::ports::free_port;
 use ballast_testkit::process::READY;
@@ -97,6 +100,36 @@ fn assert_answers(bucket: &Bucket, source: &str) {
             "{flags} {source}"
         );
     }
+}
+
+#[tokio::test]
+async fn a_stream_of_one_range_leaves_out_only_the_past_revisions_of_other_keys() {
+    let cluster = Cluster::start(1, &[]).await;
+    let member = &cluster.members[0];
+    write(member, WRITES).await;
+    let request = FollowRequest {
+        revision: 2,
+        format: 1,
+        key: "a/".into(),
+        range_end: "a0".into(),
+    };
+    let mut client = ArchiveClient::connect(member.client_url()).await.unwrap();
+    let mut responses = client.follow(request).await.unwrap().into_inner();
+
+    let mut revisions_until = async |last: i64| {
+        let mut revisions = Vec::new();
+        loop {
+            let response = responses.message().await.unwrap().unwrap();
+            let chunk = response.chunk.unwrap_or_default();
+            revisions.extend(chunk.events.iter().map(revision_of));
+            if chunk.mark.is_some_and(|mark| mark.revision == last) {
+                return revisions;
+            }
+        }
+    };
+    assert_eq!(revisions_until(10).await, [3, 4, 7, 8, 9]);
+    let last = write(member, "a/x=4 a/x=5").await;
+    assert_eq!(revisions_until(last).await, [11, 12]);
 }
 
 /// Revisions 2 to 10.

@@ -9,7 +9,7 @@ use ballast_api::ballast::v1::{Chunk, Mark, TableChanges, TableRow};
 use ballast_archive::segment::RevisionDigest;
 use ballast_archive::tables;
 use ballast_storage::ReadError;
-use ballast_storage::mvcc::{Cursor, Pin, Row, Store};
+use ballast_storage::mvcc::{Cursor, Pin, Row, Span, Store, View};
 use bytes::Bytes;
 
 use crate::request::samples::Samples;
@@ -21,6 +21,8 @@ const MARKS_PER_CHECKSUM: u64 = 60;
 const MARK_GAP_MAX_MS: i64 = 2500;
 /// With more revisions between two marks, an archiver's work on them is a burst of milliseconds.
 const BUSY_REVISIONS: i64 = 50;
+/// A range whose changes are larger than this is found by reading all revisions.
+const LISTED_CHANGES_BYTES_MAX: usize = 8 << 20;
 
 /// All methods may block.
 #[derive(Debug)]
@@ -35,6 +37,8 @@ pub(crate) struct Feed {
     /// Events up to this revision were taken ahead of their mark.
     early_until: i64,
     is_busy: bool,
+    /// Of the revisions up to the last of these, only these are read.
+    wanted: VecDeque<i64>,
 }
 
 impl Feed {
@@ -64,8 +68,32 @@ impl Feed {
             marks: 0,
             early_until: 0,
             is_busy: false,
+            wanted: VecDeque::new(),
         };
         Ok((feed, digest))
+    }
+
+    /// Leaves out the past revisions in which no key of `span` has changed, if the index can list
+    /// them. For a feed that has just been opened.
+    pub(crate) fn narrow_to(&mut self, view: &View, span: Span<'_>) {
+        let start = self.last.revision + 1;
+        if let Some(changes) = view.changes(span, start, LISTED_CHANGES_BYTES_MAX) {
+            self.wanted = changes.revisions().into();
+            self.wanted.push_back(view.revision() + 1);
+        }
+    }
+
+    /// Moves the cursor to the next wanted revision, but not beyond the one after `until`. Returns
+    /// the last revision that the next read may cover.
+    fn skip_unwanted(&mut self, until: i64) -> i64 {
+        let is_read = |revision: &mut i64| self.cursor.has_passed(*revision);
+        while self.wanted.pop_front_if(is_read).is_some() {}
+
+        let Some(&wanted) = self.wanted.front() else {
+            return until;
+        };
+        self.cursor.skip_to(wanted.min(until + 1));
+        wanted.min(until)
     }
 
     /// Queues everything up to the store's present state.
@@ -130,7 +158,8 @@ impl Feed {
         let Some(until) = self.queue.front().map(|mark| mark.revision) else {
             return Ok(Chunk::default());
         };
-        let events = self.cursor.read(until, CHUNK_BYTES)?;
+        let read_until = self.skip_unwanted(until);
+        let events = self.cursor.read(read_until, CHUNK_BYTES)?;
         let is_complete = self.cursor.has_passed(until);
         Ok(Chunk {
             events,

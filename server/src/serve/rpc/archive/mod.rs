@@ -22,7 +22,7 @@ use ballast_api::ballast::v1::{
 use ballast_api::error::Error;
 use ballast_api::etcdserverpb::AlarmType;
 use ballast_storage::ReadError;
-use ballast_storage::mvcc::SnapshotStream;
+use ballast_storage::mvcc::{SnapshotStream, Span};
 use futures::stream::{self, BoxStream};
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
@@ -69,7 +69,7 @@ impl Archive for ArchiveService {
         }
         let permit = context.followers.admit()?;
         confirm_current(&context).await?;
-        let (start, feed) = may_block(|| open(&context, request.revision))?;
+        let (start, feed) = may_block(|| open(&context, &request))?;
         let first = FollowResponse {
             start: Some(start),
             chunk: None,
@@ -190,8 +190,9 @@ async fn confirm_current(context: &Context) -> Result<(), Status> {
     Ok(())
 }
 
-/// Returns no feed if the store cannot continue from `revision`.
-fn open(context: &Context, revision: i64) -> Result<(FollowStart, Option<Feed>), Status> {
+/// Returns no feed if the store cannot continue from the request's revision.
+fn open(context: &Context, request: &FollowRequest) -> Result<(FollowStart, Option<Feed>), Status> {
+    let revision = request.revision;
     let mut start = FollowStart {
         cluster_id: context.cluster.cluster_id.0,
         member_id: context.cluster.member_id.0,
@@ -207,7 +208,11 @@ fn open(context: &Context, revision: i64) -> Result<(FollowStart, Option<Feed>),
         _ => Feed::open(&context.store, revision, 0),
     };
     match opened {
-        Ok((feed, digest)) => {
+        Ok((mut feed, digest)) => {
+            if !request.key.is_empty() {
+                let span = Span::new(&request.key, &request.range_end);
+                feed.narrow_to(&context.store.view(), span);
+            }
             (start.continues, start.digest) = (true, digest);
             Ok((start, Some(feed)))
         }

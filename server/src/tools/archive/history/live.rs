@@ -310,9 +310,10 @@ impl<'a> Live<'a> {
         }
     }
 
-    /// Opens the stream of all that comes after `revision`. The revision 0 means the present.
+    /// Opens the stream of the changes after `revision`. The revision 0 means the present.
     async fn follow(&self, revision: i64) -> Result<(FollowStart, Streaming<FollowResponse>)> {
-        let mut responses = self.member.follow(revision).await?;
+        let range = self.selection.enclosing_range();
+        let mut responses = self.member.follow_range(revision, range).await?;
         let start = self.next(&mut responses).await?.start;
         Ok((start.context(ENDED)?, responses))
     }

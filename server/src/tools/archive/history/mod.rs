@@ -111,6 +111,17 @@ impl Selection {
             },
         })
     }
+
+    /// One range that has all selected keys.
+    fn enclosing_range(&self) -> RangeRequest {
+        let first = self.ranges().next().unwrap_or_default();
+        let last = self.ranges().last().unwrap_or_default();
+        let range_end = match last.range_end {
+            end if end.is_empty() => [&last.key[..], b"\0"].concat().into(),
+            end => end,
+        };
+        RangeRequest { range_end, ..first }
+    }
 }
 
 #[derive(Clone, Copy, Debug)]
