@@ -89,7 +89,8 @@ pub struct WalOptions {
     pub max_wals: usize,
     /// The most bytes per sync. Large, because the cost of a sync hardly depends on it.
     pub group_bytes_max: usize,
-    /// Bytes of written entries kept in memory for readers.
+    /// Bytes of written entries kept in memory for readers. A member has a cache of decoded entries
+    /// before this one, and the kernel's behind it.
     pub cache_bytes: usize,
     /// Acknowledges without syncing. For benchmarks only: a power cut loses data.
     pub unsafe_no_fsync: bool,
@@ -107,7 +108,7 @@ impl WalOptions {
             segment_bytes: SEGMENT_BYTES,
             max_wals: 5,
             group_bytes_max: 16 << 20,
-            cache_bytes: 4 << 20,
+            cache_bytes: 1 << 20,
             unsafe_no_fsync: false,
             idle_after: Duration::from_millis(500),
             observer: Arc::new(Unobserved),
