@@ -7,11 +7,14 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use ballast_api::etcdserverpb::{self as pb, maintenance_client::MaintenanceClient};
+use ballast_e2e::host::process::{Process, Program};
+use ballast_e2e::host::tools;
 use ballast_e2e::kubernetes::{s3, sample};
 use ballast_e2e::suites::is_long;
 use ballast_e2e::wait::now;
 use futures::StreamExt as _;
 use k8s_openapi::ByteString;
+use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::api::{Api, DeleteParams, ListParams, Patch, PatchParams, PostParams};
 use kube::runtime::{WatchStreamExt as _, reflector, watcher};
@@ -27,7 +30,7 @@ use super::world::{is, list, text, until};
 
 const TENANT_MIB: usize = 100;
 const OBJECTS_PER_MIB: usize = 4;
-const OUTAGE_MAX: Duration = Duration::from_secs(45);
+const OUTAGE_MAX: Duration = Duration::from_secs(35);
 const RESTORE_MAX: Duration = Duration::from_mins(3);
 const STALE_CACHE_MAX: Duration = Duration::from_mins(1);
 const RECOVERY_MAX: Duration = Duration::from_mins(2);
@@ -199,7 +202,8 @@ pub(crate) fn recover(store: &Store<'_>) -> Result<()> {
     report(store, "the store serves", serves, RECOVERY_MAX)
 }
 
-/// A running kube-apiserver, its informer and its Secret outlast three rollbacks.
+/// A running kube-apiserver, its informer and its Secret outlast three rollbacks, and a controller
+/// manager outlasts none.
 pub(crate) fn roll_back_tenant(scenario: &Store<'_>) -> Result<()> {
     // The sample API server runs in the default namespace.
     let store = &Store::new(scenario.world, "default", "store");
@@ -251,6 +255,7 @@ fn roll_back_thrice(store: &Store<'_>) -> Result<()> {
         }
         runtime.block_on(maps.delete("deleted", &DeleteParams::default()))?;
         caches_equal(&stored(store)?)?;
+        let controllers = start_leading_controllers(store, round)?;
 
         let start = now();
         let line = format!("restore store --in-place --at {time}");
@@ -266,6 +271,10 @@ fn roll_back_thrice(store: &Store<'_>) -> Result<()> {
         ensure!(stored(store)? == wanted, "the store has other objects");
         caches_equal(&wanted)?;
         ensure!(fixed()? == before, "the API server or its Secret changed");
+        ensure!(
+            !controllers.alive(),
+            "a controller has outlived the restore"
+        );
         let sizes = &store.status()?["sizes"];
         store.say(&format!("the {round} rollback, of {sizes}"));
         ensure!(sizes["dbSizeInUse"].as_u64() >= Some((TENANT_MIB as u64) << 20));
@@ -275,6 +284,27 @@ fn roll_back_thrice(store: &Store<'_>) -> Result<()> {
     }
     informing.abort();
     undelete_after_rollback(store, &maps)
+}
+
+/// Starts a controller manager with Kubernetes' default leader election, and waits until it leads.
+fn start_leading_controllers(store: &Store<'_>, lease: &str) -> Result<Process> {
+    let (cluster, runtime) = (&store.world.cluster, &store.world.runtime);
+    let kubeconfig = cluster.kubeconfig(sample::API_SERVER);
+    let name = format!("{lease}-controllers");
+    // This controller has nothing to do without nodes.
+    let process = Program::new(&name, tools::path("kube-controller-manager")?)
+        .argument(format!("--kubeconfig={}", kubeconfig.display()))
+        .argument(format!("--leader-elect-resource-name={lease}"))
+        .arguments(["--secure-port=0", "--controllers=ttl-controller"])
+        .start(cluster.state())?;
+
+    let client = runtime.block_on(cluster.client(sample::API_SERVER))?;
+    let leases = Api::<Lease>::namespaced(client, "kube-system");
+    until("the controller manager leads", || {
+        Ok(runtime.block_on(leases.get(lease))?)
+    })?;
+    process.check()?;
+    Ok(process)
 }
 
 /// The archive has three deletions of this object, each undone by a rollback. The fourth counts.

@@ -8,10 +8,12 @@ use crate::cluster::view::{Filled, Retention, VolumeMarks};
 use crate::crd::RestorePhase::{Stopping, Switched};
 use crate::crd::{KEEP_OLD_VOLUMES_SECS, RestoreSpec};
 
-/// The least time for which the store stays closed. kube-controller-manager and the scheduler exit
-/// after 10 seconds without the store. They must, because they remember objects that the restored
-/// store lacks.
-const CLOSED_SECS: i64 = 20;
+/// kube-controller-manager and the scheduler must exit, because they remember objects that the
+/// restored store lacks. They try to renew their leases two seconds after the last success, and
+/// exit once that has failed for ten. No event tells when, and a new holder would not hasten it.
+const CONTROLLERS_EXIT_SECS: i64 = 2 + 10;
+/// The least time for which the store stays closed. The time of the closing is rounded down.
+const CLOSED_SECS: i64 = CONTROLLERS_EXIT_SECS + 1;
 
 /// The next step of a restore that keeps the store closed. The last one is the commit.
 pub(super) fn next(restore: &Restore<'_>) -> Result<Step, Halt> {
