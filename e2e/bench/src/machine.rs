@@ -1,7 +1,6 @@
 //! Describes the build and the hardware that a measurement ran on.
 
 use std::fs::read_to_string;
-use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context as _, Result};
@@ -12,13 +11,9 @@ use crate::cost::{MIB, number_after};
 
 /// Describes the server's build, its extra flags and this machine, as part of a sentence.
 pub(crate) fn describe(server: &Program, flags: &[String]) -> Result<String> {
-    // Cargo names a build's folder after its profile.
-    let folder = server.path.parent().and_then(Path::file_name);
-    let mut build = match folder.and_then(|name| name.to_str()) {
-        Some(name @ ("guided" | "dist" | "release" | "debug")) => {
-            format!("Ballast's `{name}` build")
-        }
-        _ => "a Ballast build of unknown profile".to_owned(),
+    let mut build = match version_line(server, "Build: ")? {
+        Some(profile) => format!("Ballast's `{profile}` build"),
+        None => "a Ballast build of unknown profile".to_owned(),
     };
     if !flags.is_empty() {
         build += &format!(" (`{}`)", flags.join(" "));
@@ -43,9 +38,12 @@ pub(crate) fn describe(server: &Program, flags: &[String]) -> Result<String> {
 
 /// Returns the version that etcd reports, such as `3.7.3`.
 pub(crate) fn etcd_version(etcd: &Program) -> Result<String> {
-    let text = command::stdout(Command::new(&etcd.path).arg("--version"))?;
-    let version = text
-        .lines()
-        .find_map(|line| line.strip_prefix("etcd Version: "));
-    Ok(version.context("etcd printed no version")?.to_owned())
+    version_line(etcd, "etcd Version: ")?.context("etcd printed no version")
+}
+
+/// What follows `start` in a line of the program's `--version`.
+fn version_line(program: &Program, start: &str) -> Result<Option<String>> {
+    let text = command::stdout(Command::new(&program.path).arg("--version"))?;
+    let rest = text.lines().find_map(|line| line.strip_prefix(start));
+    Ok(rest.map(str::to_owned))
 }

@@ -45,7 +45,7 @@ pub(crate) fn run() -> Result<()> {
 
         say("lists and maintenance");
         let stored = Documents::new(STORED_KEYS);
-        let operations = long_operations::run_on(&stored, LISTS, &server, &[], Steps::All);
+        let operations = long_operations::run_on(&stored, &LISTS, &server, &[], Steps::All);
         Box::pin(operations).await
     })?;
 

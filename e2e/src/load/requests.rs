@@ -213,8 +213,8 @@ pub async fn defragment(client: Client) -> Result<()> {
     Ok(())
 }
 
-/// Reads the whole snapshot and returns its size.
-pub async fn snapshot(client: &Client) -> Result<u64> {
+/// Writes the whole snapshot to `out`, and returns its size.
+pub async fn snapshot(client: &Client, mut out: impl std::io::Write) -> Result<u64> {
     let mut stream = client
         .maintenance
         .clone()
@@ -223,7 +223,9 @@ pub async fn snapshot(client: &Client) -> Result<u64> {
         .into_inner();
     let mut bytes = 0;
     while let Some(response) = stream.next().await {
-        bytes += response?.blob.len() as u64;
+        let blob = response?.blob;
+        out.write_all(&blob)?;
+        bytes += blob.len() as u64;
     }
     Ok(bytes)
 }

@@ -5,9 +5,7 @@
 //! Not here: what these operations cost other clients (`kube.rs`, `learner.rs`, `latency.rs`).
 
 use std::fs::File;
-use std::io::Write as _;
 use std::ops::Range;
-use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
@@ -20,6 +18,7 @@ use ballast_e2e::load::requests::{compact, defragment, snapshot};
 use ballast_e2e::servers::members::Members;
 use ballast_e2e::servers::store_server::{Client, Program, StoreServer};
 use ballast_e2e::wait;
+use bytes::Bytes;
 use tokio_stream::StreamExt as _;
 
 use super::Steps;
@@ -39,12 +38,21 @@ One member holds 100,000 pods of 4 KB, and does one thing at a time.
 - `long-restart`: from SIGKILL until the server is ready.
 - `long-list-500`: all pods in pages of 500, right after the restart. `long-list-10000` follows it.
 - `long-list-stream`: all pods by one RangeStream.
+- `long-list-keys`: the keys without their values, at a revision since which all were replaced.
+- `long-history`: `ballast history` of one pod. etcd has no such command.
 - `long-watch`: a watcher gets the last third of the history, with `prev_kv`.
 - `long-compaction`: a physical compaction removes two thirds of the records.
 - `long-defragment`, `long-hash`, `long-snapshot`: Defragment, HashKV and Snapshot, after that.
 - `long-restore`: `snapshot restore` of that snapshot, until a new member serves all pods.
 - `long-learner`: a new learner starts, beside one put a second, until it serves all pods. etcd's
   may wait 7 s for a request to time out, which makes the ratio better than the transfer is.";
+
+pub(crate) const MILLION_ROW: &str = "million-pods";
+
+/// Describes that row on the results page.
+pub(crate) const MILLION_METHOD: &str = "\
+The row `long-operations` with a million pods, up to the snapshot. It leaves out the small pages and
+the watch, which would take etcd hours.";
 
 const PODS: u64 = 100_000;
 pub(super) const WRITES_PER_OBJECT: u64 = 3;
@@ -66,13 +74,19 @@ pub(super) async fn run(
 ) -> Result<Results> {
     let pods = Pods::new((PODS / divide).max(1_000));
     let lists = [("long-list-500", 500), ("long-list-10000", 10_000)];
-    Box::pin(run_on(&pods, lists, program, flags, steps)).await
+    Box::pin(run_on(&pods, &lists, program, flags, steps)).await
+}
+
+pub(super) async fn run_million(program: &Program, flags: &[&str], divide: u64) -> Result<Results> {
+    let pods = Pods::new((10 * PODS / divide).max(1_000));
+    let lists = [("long-list-10000", 10_000)];
+    Box::pin(run_on(&pods, &lists, program, flags, Steps::Million)).await
 }
 
 /// Runs the steps on one member. Each of `lists` has a name, and the number of keys in a page.
 pub(crate) async fn run_on<Objects: DataSet>(
     objects: &Objects,
-    lists: [(&'static str, i64); 2],
+    lists: &[(&'static str, i64)],
     program: &Program,
     flags: &[&str],
     steps: Steps,
@@ -82,8 +96,13 @@ pub(crate) async fn run_on<Objects: DataSet>(
     let mut results = Results::new();
 
     let server = &mut members.all[0].server;
-    results.push(("long-fill", timed(server, fill(server, objects)).await?));
+    let fill_timeout = STEP_TIMEOUT * 2 * objects.count().div_ceil(PODS) as u32;
+    let mut filled = timed_within(fill_timeout, server, fill(server, objects)).await?;
     settle(server).await?;
+    let anonymous = Cost::of(server.pid()?)?.anonymous;
+    filled.set(Metric::Anonymous, anonymous as f64 / MIB);
+    filled.set(Metric::File, database_mib(server)?);
+    results.push(("long-fill", filled));
 
     let cached = page_cache::lock(&[server.data_dir()]).await;
     results.push(("long-restart", restart(server).await?));
@@ -91,13 +110,24 @@ pub(crate) async fn run_on<Objects: DataSet>(
     let client = server.client()?;
     let revision = client.current_revision().await?;
     if steps != Steps::Maintenance {
-        for (name, limit) in lists {
+        for &(name, limit) in lists {
             results.push((name, timed(server, list(&client, stored, limit)).await?));
         }
         let streamed = timed(server, list_by_stream(&client, stored)).await?;
         results.push(("long-list-stream", streamed));
-        if steps == Steps::Lists {
-            return Ok(results);
+
+        let replaced = revision - i64::try_from(stored.count)?;
+        let keys = timed(server, list_keys(&client, stored, replaced)).await?;
+        results.push(("long-list-keys", keys));
+    }
+    if steps == Steps::Lists {
+        return Ok(results);
+    }
+
+    if steps == Steps::All {
+        if !program.is_etcd() {
+            let read = timed(server, history(server, Objects::key(0))).await?;
+            results.push(("long-history", read));
         }
         let watched = timed(server, watch(&client, stored, revision)).await?;
         results.push(("long-watch", watched));
@@ -120,6 +150,10 @@ pub(crate) async fn run_on<Objects: DataSet>(
     let _cached = page_cache::lock(&[server.data_dir()]).await;
     results.push(("long-hash", timed(server, hash(&client)).await?));
     results.push(("long-snapshot", download(server, &client).await?));
+    if steps == Steps::Million {
+        return Ok(results);
+    }
+
     results.push(("long-restore", restore(server, stored).await?));
     results.push(("long-learner", add_learner(&mut members, stored).await?));
     Ok(results)
@@ -163,8 +197,16 @@ pub(super) async fn timed(
     server: &StoreServer,
     work: impl Future<Output = Result<()>>,
 ) -> Result<Samples> {
+    timed_within(STEP_TIMEOUT, server, work).await
+}
+
+async fn timed_within(
+    timeout: Duration,
+    server: &StoreServer,
+    work: impl Future<Output = Result<()>>,
+) -> Result<Samples> {
     let (before, started) = (Cost::of(server.pid()?)?, wait::now());
-    tokio::time::timeout(STEP_TIMEOUT, work).await??;
+    tokio::time::timeout(timeout, work).await??;
 
     let mut samples = Samples::of(Metric::Seconds, started.elapsed().as_secs_f64());
     let cpu = Cost::of(server.pid()?)?.cpu.saturating_sub(before.cpu);
@@ -248,6 +290,30 @@ async fn list_by_stream(client: &Client, stored: Stored) -> Result<()> {
     stored.check_listed(listed)
 }
 
+async fn list_keys(client: &Client, stored: Stored, revision: i64) -> Result<()> {
+    let request = pb::RangeRequest {
+        keys_only: true,
+        revision,
+        ..stored.range()
+    };
+    let listed = client.kv.clone().range(request).await?.into_inner();
+    stored.check_listed(listed.kvs.len() as u64)
+}
+
+async fn history(server: &StoreServer, key: Bytes) -> Result<()> {
+    let mut reading = Command::new(&server.program().path);
+    reading.args(["history", str::from_utf8(&key)?]);
+    reading.arg(format!("--endpoints={}", server.endpoint()));
+    let printed = tokio::task::spawn_blocking(move || command::stdout(&mut reading)).await??;
+
+    let versions = printed.lines().count() as u64;
+    ensure!(
+        versions == WRITES_PER_OBJECT,
+        "the history has {versions} versions"
+    );
+    Ok(())
+}
+
 /// Receives the last event of each object. Those end at `revision`.
 async fn watch(client: &Client, stored: Stored, revision: i64) -> Result<()> {
     let mut next = revision - i64::try_from(stored.count)? + 1;
@@ -288,7 +354,7 @@ async fn hash(client: &Client) -> Result<()> {
 pub(super) async fn download(server: &StoreServer, client: &Client) -> Result<Samples> {
     let mut bytes = 0;
     let downloading = async {
-        bytes = snapshot(client).await?;
+        bytes = snapshot(client, std::io::sink()).await?;
         Ok(())
     };
     let mut samples = timed(server, downloading).await?;
@@ -296,18 +362,11 @@ pub(super) async fn download(server: &StoreServer, client: &Client) -> Result<Sa
     Ok(samples)
 }
 
-async fn save_snapshot(mut client: Client, path: &Path) -> Result<()> {
-    let saving = client.maintenance.snapshot(pb::SnapshotRequest {});
-    let (mut chunks, mut file) = (saving.await?.into_inner(), File::create(path)?);
-    while let Some(chunk) = chunks.message().await? {
-        file.write_all(&chunk.blob)?;
-    }
-    Ok(file.sync_all()?)
-}
-
 async fn restore(server: &StoreServer, stored: Stored) -> Result<Samples> {
-    let (program, snapshot) = (server.program(), server.folder().join("snapshot.db"));
-    save_snapshot(server.client()?, &snapshot).await?;
+    let (program, path) = (server.program(), server.folder().join("snapshot.db"));
+    let file = File::create(&path)?;
+    snapshot(&server.client()?, &file).await?;
+    file.sync_all()?;
 
     let restored = StoreServer::prepare(program, &[QUOTA])?;
     let tool = if program.is_etcd() {
@@ -318,7 +377,7 @@ async fn restore(server: &StoreServer, stored: Stored) -> Result<Samples> {
     let mut restoring = Command::new(tool);
     restoring
         .args(["snapshot", "restore"])
-        .arg(snapshot)
+        .arg(path)
         .args(restored.restore_flags());
     restore_and_start(restoring, restored, stored).await
 }

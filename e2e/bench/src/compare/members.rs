@@ -24,12 +24,12 @@ The workload `range-linearizable`, sent to the followers only.";
 
 /// Describes the row `failover` on the results page.
 pub(crate) const FAILOVER_METHOD: &str = "\
-The leader is killed 20 times. Each time counts from SIGKILL until a put through another member
+The leader is killed ten times. Each time counts from SIGKILL until a put through another member
 succeeds. An attempt times out after 500 ms.";
 
 pub(crate) const FAILOVER: &str = "failover";
 /// How many leaders are killed.
-const FAILOVERS: u64 = 20;
+const FAILOVERS: u64 = 10;
 /// A write is abandoned and retried after this time.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(500);
 const RETRY_INTERVAL: Duration = Duration::from_millis(5);

@@ -8,6 +8,7 @@
 
 mod busiest_thread;
 mod disk;
+mod idle;
 mod kube;
 mod large_objects;
 mod learner;
@@ -86,6 +87,9 @@ pub(crate) enum Steps {
     Lists,
     /// After the fill, only the compaction and the defragmentation.
     Maintenance,
+    /// What `million-pods` runs.
+    #[value(skip)]
+    Million,
 }
 
 /// A selected row and its results so far.
@@ -179,10 +183,7 @@ fn select_rows(args: &Args) -> Result<Vec<Row>> {
     if args.members > 1 {
         rows.extend([
             row(members::FOLLOWER_READS, members::FOLLOWER_READS_METHOD),
-            Row {
-                rounds: 1,
-                ..row(members::FAILOVER, members::FAILOVER_METHOD)
-            },
+            row(members::FAILOVER, members::FAILOVER_METHOD),
             row(learner::ROW, learner::METHOD),
         ]);
     } else {
@@ -200,7 +201,8 @@ fn select_rows(args: &Args) -> Result<Vec<Row>> {
             row(long_operations::ROW, long_operations::METHOD),
             row(resumed_watchers::ROW, resumed_watchers::METHOD),
             row(progress::READS_ROW, progress::READS_METHOD),
-            row(progress::TENANTS_ROW, progress::TENANTS_METHOD),
+            row(idle::TENANTS_ROW, idle::TENANTS_METHOD),
+            row(idle::STORES_ROW, idle::STORES_METHOD),
             row(large_objects::ROW, large_objects::METHOD),
             row(busiest_thread::ROW, busiest_thread::METHOD),
             row(replay::ROW, replay::METHOD),
@@ -211,13 +213,27 @@ fn select_rows(args: &Args) -> Result<Vec<Row>> {
                 rounds: args.size.rounds,
                 ..row("size", &size_method)
             },
+            Row {
+                rounds: 1,
+                ..row(
+                    long_operations::MILLION_ROW,
+                    long_operations::MILLION_METHOD,
+                )
+            },
         ]);
     }
     let names: Vec<&str> = rows.iter().map(|row| row.name).collect();
     if let Some(unknown) = args.rows.iter().find(|row| !names.contains(&row.as_str())) {
         bail!("unknown row {unknown}; the rows are {}", names.join(", "));
     }
-    rows.retain(|row| args.rows.is_empty() || args.rows.iter().any(|name| name == row.name));
+    rows.retain(|row| match &args.rows[..] {
+        [] => row.name != long_operations::MILLION_ROW,
+        named => named.iter().any(|name| name == row.name),
+    });
+    ensure!(
+        args.steps != Steps::Lists || rows.iter().all(|row| row.name != "kube"),
+        "the row kube does not take --steps lists"
+    );
     Ok(rows)
 }
 
@@ -326,9 +342,13 @@ async fn measure_single(
         long_operations::ROW => {
             Box::pin(long_operations::run(program, flags, args.steps, divide)).await
         }
+        long_operations::MILLION_ROW => {
+            Box::pin(long_operations::run_million(program, flags, divide)).await
+        }
         resumed_watchers::ROW => Box::pin(resumed_watchers::run(program, flags, divide)).await,
         progress::READS_ROW => Box::pin(progress::consistent_reads(program, flags, divide)).await,
-        progress::TENANTS_ROW => Box::pin(progress::idle_tenants(program, flags, divide)).await,
+        idle::TENANTS_ROW => Box::pin(idle::tenants(program, flags, divide)).await,
+        idle::STORES_ROW => Box::pin(idle::stores(program, flags, divide)).await,
         large_objects::ROW => Box::pin(large_objects::run(program, flags, args.rate, divide)).await,
         busiest_thread::ROW => Box::pin(busiest_thread::run(program, flags, divide)).await,
         replay::ROW => Box::pin(replay::run(program, flags, divide)).await,

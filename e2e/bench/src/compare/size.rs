@@ -201,7 +201,7 @@ impl LargeStore {
 
     async fn snapshot(&self) -> Result<Samples> {
         let started = wait::now();
-        let bytes = snapshot(&self.client).await?;
+        let bytes = snapshot(&self.client, std::io::sink()).await?;
         let mut samples = self.memory()?;
         samples.set(Metric::Seconds, started.elapsed().as_secs_f64());
         samples.set(Metric::File, bytes as f64 / MIB);

@@ -31,6 +31,8 @@ const LOSS_COLOUR: &str = COLOURS[0];
 const GAIN_COLOUR: &str = COLOURS[1];
 
 pub(super) struct Bar {
+    /// The heading above this bar and its neighbours.
+    pub(super) group: &'static str,
     pub(super) name: &'static str,
     /// Ballast's cost, divided by etcd's.
     pub(super) ratio: Spread,
@@ -59,23 +61,34 @@ impl Axis {
 }
 
 /// Draws each median as a bar that starts at 1, and its spread as a stroke.
-pub(super) fn draw(bars: &[Bar]) -> String {
+pub(super) fn draw<'a>(bars: impl IntoIterator<Item = &'a Bar>) -> String {
     let is_comparable = |bar: &&Bar| bar.ratio.median.is_finite();
-    let bars: Vec<_> = bars.iter().filter(is_comparable).collect();
+    let bars: Vec<_> = bars.into_iter().filter(is_comparable).collect();
+    let groups: Vec<_> = bars.chunk_by(|one, next| one.group == next.group).collect();
     let axis = Axis::fitting(&bars);
-    let bottom = TOP + ROW_HEIGHT * bars.len() as f64;
+    let bottom = TOP + ROW_HEIGHT * (groups.len() + bars.len()) as f64;
 
     let mut svg = svg::begin(TITLE, WIDTH, bottom + 32.0);
     svg += &label(WIDTH / 2.0, 22.0, "middle", GREY, TITLE);
-    for (row, bar) in bars.iter().enumerate() {
-        let y = TOP + ROW_HEIGHT * (row as f64 + 0.5);
-        if row % 2 == 0 {
-            svg += &draw_stripe(y);
+    let mut y = TOP + ROW_HEIGHT / 2.0;
+    for group in groups {
+        svg += &draw_heading(group[0].group, y);
+        y += ROW_HEIGHT;
+        for (row, bar) in group.iter().enumerate() {
+            if row % 2 == 0 {
+                svg += &draw_stripe(y);
+            }
+            svg += &draw_bar(bar, &axis, y);
+            y += ROW_HEIGHT;
         }
-        svg += &draw_bar(bar, &axis, y);
     }
 
     svg + &draw_axis(&axis, bottom) + "</svg>\n"
+}
+
+fn draw_heading(text: &str, y: f64) -> String {
+    let heading = label(GAP, y + 7.0, "start", GREY, text);
+    format!("<g font-weight='bold'>{heading}</g>\n")
 }
 
 /// A faint band, which leads the eye from a name to its bar.
@@ -139,6 +152,7 @@ mod tests {
 
     fn bar(ratios: &[f64]) -> Bar {
         Bar {
+            group: "Requests",
             name: "puts",
             ratio: Spread::of(ratios),
         }
@@ -177,5 +191,6 @@ mod tests {
         let drawn = draw(&[bar(&[0.0]), bar(&[1.0, 2.0, f64::INFINITY]), bar(&[])]);
         assert!(!drawn.contains("NaN") && !drawn.contains("inf"), "{drawn}");
         assert_eq!(drawn.matches(">puts<").count(), 2);
+        assert_eq!(drawn.matches(">Requests<").count(), 1);
     }
 }

@@ -1,4 +1,4 @@
-//! Measures one build beside etcd, and writes the page of results and its chart.
+//! Measures one build beside etcd, and writes the page of results and its charts.
 //!
 //! Promises: each finished round is saved, so an interrupted command resumes. Rounds of other
 //! sources, another profile or another kind of machine are never mixed in. The page changes only
@@ -22,7 +22,7 @@ use clap::value_parser;
 use sha2::{Digest as _, Sha256};
 
 use self::chart::Bar;
-use self::plan::{Line, SECTIONS};
+use self::plan::{Line, SECTIONS, Shown};
 use self::round::{Round, Runner};
 use crate::machine;
 use crate::table::{Metric, Spread, bold_if, figure, ratio, render};
@@ -30,7 +30,7 @@ use crate::table::{Metric, Spread, bold_if, figure, ratio, render};
 /// Arguments of `ballast-bench results`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// The Markdown page whose measured sections are replaced. The chart is written beside it.
+    /// The Markdown page whose measured sections are replaced. The charts are written beside it.
     #[arg(long)]
     write: PathBuf,
     /// The commit from which the server was built.
@@ -88,8 +88,9 @@ impl Measured {
         }
     }
 
-    fn bar(&self) -> Bar {
+    fn bar(&self, group: &'static str) -> Bar {
         Bar {
+            group,
             name: self.line.label,
             ratio: self.ratio(),
         }
@@ -142,7 +143,7 @@ fn folder_of_rounds(args: &Args, server: &Program, setup: &str) -> Result<PathBu
     Ok(parent.join(hex::encode(&identity.finalize()[..8])))
 }
 
-/// Replaces the measured sections of the page as it is now, and draws the chart.
+/// Replaces the measured sections of the page as it is now, and draws the charts.
 fn write_page(path: &Path, run: String, rounds: &BTreeMap<&str, Vec<Round>>) -> Result<()> {
     let mut bodies = vec![("The run", run)];
     let mut charted = Vec::new();
@@ -159,15 +160,33 @@ fn write_page(path: &Path, run: String, rounds: &BTreeMap<&str, Vec<Round>>) -> 
         );
         bodies.push((section.title, format!("{}\n\n{table}", wrap(section.text))));
 
-        lines.retain(|measured| measured.line.is_charted);
-        charted.extend(lines.iter().map(Measured::bar));
+        lines.retain(|measured| measured.line.shown >= Shown::Chart);
+        let bar = |measured: &Measured| (measured.line.shown, measured.bar(section.title));
+        charted.extend(lines.iter().map(bar));
     }
 
-    markdown::update(&path.with_extension("svg"), |_| chart::draw(&charted))?;
+    let all = chart::draw(charted.iter().map(|(_, bar)| bar));
+    markdown::update(&path.with_extension("svg"), |_| all.clone())?;
+    let overview = chart::draw(overview(&charted));
+    markdown::update(&path.with_file_name("overview.svg"), |_| overview.clone())?;
     markdown::update(path, |page| {
         bodies.iter().fold(page.to_owned(), |page, (title, body)| {
             markdown::with_section(&page, title, body)
         })
+    })
+}
+
+/// The bars that are planned for the README, and the worst of the others. So the worst of all is
+/// always among them.
+fn overview(charted: &[(Shown, Bar)]) -> impl Iterator<Item = &Bar> {
+    let others = charted.iter().filter(|(shown, _)| *shown == Shown::Chart);
+    let worst = others
+        .map(|(_, bar)| bar)
+        .max_by(|one, other| one.ratio.median.total_cmp(&other.ratio.median));
+
+    charted.iter().filter_map(move |(shown, bar)| {
+        let is_worst = worst.is_some_and(|worst| worst.name == bar.name);
+        (*shown == Shown::Overview || is_worst).then_some(bar)
     })
 }
 
@@ -279,6 +298,24 @@ mod tests {
             let rounds = [[1.0, 4.0], [2.0, 3.0], [4.0, 5.0]].map(|values| round(line, values));
             assert_eq!(Measured::of(line, &rounds).unwrap().cells()[3], expected);
             assert!(Measured::of(line, &[Round::default()]).is_err());
+        }
+    }
+
+    #[test]
+    fn the_overview_has_eight_bars_and_the_worst_among_them() {
+        let charted = || lines().filter(|line| line.shown >= Shown::Chart);
+        for worst in charted() {
+            let bar = |line: &'static Line| {
+                let cost = if line.label == worst.label { 3.0 } else { 1.0 };
+                let measured = Measured::of(line, &[round(line, [2.0, cost])]).unwrap();
+                (line.shown, measured.bar(""))
+            };
+            let bars: Vec<_> = charted().map(bar).collect();
+            let names: Vec<_> = overview(&bars).map(|bar| bar.name).collect();
+            assert!(
+                names.len() == 8 && names.contains(&worst.label),
+                "{names:?}"
+            );
         }
     }
 

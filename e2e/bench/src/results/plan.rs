@@ -17,7 +17,16 @@ pub(super) struct Line {
     pub(super) workload: &'static str,
     pub(super) metric: Metric,
     pub(super) label: &'static str,
-    pub(super) is_charted: bool,
+    pub(super) shown: Shown,
+}
+
+/// Where a line appears. Only a cost may be in a chart, which says that less is better.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Shown {
+    Table,
+    Chart,
+    /// In the README's chart too.
+    Overview,
 }
 
 const fn line(
@@ -31,22 +40,24 @@ const fn line(
         workload,
         metric,
         label,
-        is_charted: false,
+        shown: Shown::Table,
     }
 }
 
 impl Line {
-    /// Whether etcd has a figure too. It has no archive.
+    /// Whether etcd has a figure too. It has no archive, and no command for a key's history.
     pub(super) fn has_etcd(&self) -> bool {
-        self.command != REPLAY
+        self.command != REPLAY && self.workload != "long-history"
     }
 
-    /// Only for a cost, because the chart says that less is better.
-    const fn charted(self) -> Self {
-        Self {
-            is_charted: true,
-            ..self
-        }
+    const fn charted(mut self) -> Self {
+        self.shown = Shown::Chart;
+        self
+    }
+
+    const fn in_overview(mut self) -> Self {
+        self.shown = Shown::Overview;
+        self
     }
 }
 
@@ -61,6 +72,7 @@ const CONSISTENT: &str = "bench --rows consistent-reads";
 const LARGE: &str = "bench --rows large-objects";
 const API_SERVER: &str = "bench --rows apiserver-list";
 const DISK: &str = "bench --rows disk-objects";
+const ONE_PUT: &str = "bench --rows put-1-client";
 const PUT: &str = "bench --rows put";
 const PUT_THREE: &str = "bench --rows put --members 3";
 const READ: &str = "bench --rows range-linearizable";
@@ -69,6 +81,8 @@ const WATCH: &str = "bench --rows watch-latency";
 const LONG: &str = "bench --rows long-operations";
 const KUBE: &str = "bench --rows kube --steps maintenance";
 const REPLAY: &str = "bench --rows replay";
+const FAILOVER: &str = "bench --rows failover --members 3";
+const IDLE: &str = "bench --rows idle-stores";
 
 #[rustfmt::skip]
 pub(super) const SECTIONS: &[Section] = &[
@@ -77,11 +91,11 @@ pub(super) const SECTIONS: &[Section] = &[
         text: "Three members under mutual TLS get the store's traffic of 1,000 nodes for two \
                minutes, beginning with a compaction.",
         lines: &[
-            line(NODES, "members", CpuShare, "1,000 nodes: CPU of all members").charted(),
-            line(NODES, "members", Anonymous, "1,000 nodes: total anonymous memory").charted(),
-            line(NODES, "members", File, "1,000 nodes: a member's database").charted(),
+            line(NODES, "members", CpuShare, "1,000 nodes: CPU of all members").in_overview(),
+            line(NODES, "members", Anonymous, "1,000 nodes: total anonymous memory").in_overview(),
+            line(NODES, "members", File, "1,000 nodes: a member's database").in_overview(),
             line(NODES, "writes", P50, "1,000 nodes: a write, p50"),
-            line(NODES, "writes", P99, "1,000 nodes: a write, p99").charted(),
+            line(NODES, "writes", P99, "1,000 nodes: a write, p99").in_overview(),
             line(NODES, "reads", P99, "1,000 nodes: a read, p99"),
             line(NODES, "events", P99, "1,000 nodes: a watch event, p99"),
         ],
@@ -127,8 +141,11 @@ pub(super) const SECTIONS: &[Section] = &[
         text: "Clients saturate one member, unless a line says otherwise. For a throughput, a \
                higher ratio is better.",
         lines: &[
+            line(ONE_PUT, "put-1-client", P50, "one client's put, p50").charted(),
+            line(ONE_PUT, "put-1-client", P99, "one client's put, p99"),
             line(PUT, "put", Throughput, "puts from 1,000 clients"),
-            line(PUT, "put", Cpu, "puts: CPU").charted(),
+            line(PUT, "put", Cpu, "puts: CPU").in_overview(),
+            line(PUT, "put", P99, "puts: p99"),
             line(PUT, "put", Rss, "puts: RSS").charted(),
             line(PUT_THREE, "put", Throughput, "puts on three members"),
             line(PUT_THREE, "put", Cpu, "puts on three members: CPU"),
@@ -146,7 +163,9 @@ pub(super) const SECTIONS: &[Section] = &[
         lines: &[
             line(LONG, "long-list-500", Seconds, "list in pages of 500"),
             line(LONG, "long-list-10000", Seconds, "list in pages of 10,000").charted(),
-            line(LONG, "long-list-stream", Seconds, "list by RangeStream"),
+            line(LONG, "long-list-stream", Seconds, "list by RangeStream").in_overview(),
+            line(LONG, "long-list-keys", Seconds, "list of the keys at an old revision"),
+            line(LONG, "long-history", Seconds, "history of one key"),
             line(LONG, "long-watch", Seconds, "watch of 100,000 past events"),
             line(LONG, "long-compaction", Seconds, "compaction when idle").charted(),
             line(LONG, "long-defragment", Seconds, "defragmentation when idle").charted(),
@@ -187,6 +206,24 @@ pub(super) const SECTIONS: &[Section] = &[
             line(LONG, "long-learner", Seconds, "a learner's first copy").charted(),
             line(REPLAY, "replay-folder", Seconds, "restore from an archive in a folder"),
             line(REPLAY, "replay-far", Seconds, "restore from a bucket 50 ms away"),
+        ],
+    },
+    Section {
+        title: "Failover",
+        text: "In each round, the leader of three idle members is killed ten times. Both stores \
+               have the default election timeout of one second.",
+        lines: &[
+            line(FAILOVER, "failover", P50, "from a kill to the next write, p50").in_overview(),
+            line(FAILOVER, "failover", Max, "from a kill to the next write, the longest"),
+        ],
+    },
+    Section {
+        title: "Idle stores",
+        text: "Each of 100 stores has one member under mutual TLS, and the traffic of an idle \
+               control plane: 60 quiet watchers, and one write a second.",
+        lines: &[
+            line(IDLE, "idle-stores", CpuShare, "100 idle stores: CPU").charted(),
+            line(IDLE, "idle-stores", Anonymous, "100 idle stores: anonymous memory").charted(),
         ],
     },
 ];
