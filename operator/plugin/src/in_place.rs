@@ -114,7 +114,8 @@ async fn plan(
     let lines = vec![
         format!("The data of {name} is replaced by {what}."),
         format!("LOST: every write {lost}."),
-        "A new volume is filled first. Then the store is closed for about 20 seconds.".to_owned(),
+        "A new volume is filled first. Then the store is closed for about half a minute."
+            .to_owned(),
     ];
     Ok(Plan {
         source: serde_json::from_value(source)?,

@@ -108,7 +108,7 @@ pub(super) fn choices(store: &Store, live: &Live) -> Vec<String> {
 
     lines.extend(archived_writes(store));
     lines.push(
-        "Each choice closes the store for about 20 seconds, and goes on above all revisions \
+        "Each choice closes the store for about half a minute, and goes on above all revisions \
          that clients have seen."
             .to_owned(),
     );
