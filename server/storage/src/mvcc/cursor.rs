@@ -166,7 +166,14 @@ impl Cursor {
 
     /// Leaves out what is left of the revisions before this one.
     pub fn skip_to(&mut self, revision: i64) {
-        self.next = self.next.max(Revision::new(revision, 0));
+        self.move_to(self.next.max(Revision::new(revision, 0)));
+    }
+
+    fn move_to(&mut self, next: Revision) {
+        self.next = next;
+        if let Some(open) = self.shared.cursors.0.lock().open.get_mut(&self.id) {
+            open.next = next.main;
+        }
     }
 
     /// Returns the next events of about `bytes_max`, up to a revision that the store has reached.
@@ -203,10 +210,7 @@ impl Cursor {
             next
         };
         // A hole that no compaction explains is damage.
-        self.next = next.map_err(|missing| shared.lost(missing))?;
-        if let Some(open) = shared.cursors.0.lock().open.get_mut(&self.id) {
-            open.next = self.next.main;
-        }
+        self.move_to(next.map_err(|missing| shared.lost(missing))?);
         Ok(batch.events)
     }
 

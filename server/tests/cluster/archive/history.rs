@@ -106,7 +106,9 @@ fn assert_answers(bucket: &Bucket, source: &str) {
 async fn a_stream_of_one_range_leaves_out_only_the_past_revisions_of_other_keys() {
     let cluster = Cluster::start(1, &[]).await;
     let member = &cluster.members[0];
-    write(member, WRITES).await;
+    let others = ["b=1"; 10].join(" ");
+    let writes = format!("a/x=1 {others} a/x=2 b=1 a/x {others} a/y=1 {others}");
+    let last = write(member, &writes).await;
     let request = FollowRequest {
         revision: 2,
         format: 1,
@@ -127,9 +129,10 @@ async fn a_stream_of_one_range_leaves_out_only_the_past_revisions_of_other_keys(
             }
         }
     };
-    assert_eq!(revisions_until(10).await, [3, 4, 7, 8, 9]);
+    // A short gap is read too.
+    assert_eq!(revisions_until(last).await, [13, 14, 15, 26]);
     let last = write(member, "a/x=4 a/x=5").await;
-    assert_eq!(revisions_until(last).await, [11, 12]);
+    assert_eq!(revisions_until(last).await, [37, 38]);
 }
 
 /// Revisions 2 to 10.

@@ -23,6 +23,8 @@ const MARK_GAP_MAX_MS: i64 = 2500;
 const BUSY_REVISIONS: i64 = 50;
 /// A range whose changes are larger than this is found by reading all revisions.
 const LISTED_CHANGES_BYTES_MAX: usize = 8 << 20;
+/// Reading so many revisions costs about as much as beginning another chunk.
+const READ_GAP_MAX: i64 = 8;
 
 /// All methods may block.
 #[derive(Debug)]
@@ -37,7 +39,7 @@ pub(crate) struct Feed {
     /// Events up to this revision were taken ahead of their mark.
     early_until: i64,
     is_busy: bool,
-    /// Of the revisions up to the last of these, only these are read.
+    /// Of the revisions up to the last of these, only these must be read.
     wanted: VecDeque<i64>,
 }
 
@@ -93,7 +95,15 @@ impl Feed {
             return until;
         };
         self.cursor.skip_to(wanted.min(until + 1));
-        wanted.min(until)
+
+        let mut last = wanted;
+        for &next in &self.wanted {
+            if next > until || next - last > READ_GAP_MAX {
+                break;
+            }
+            last = next;
+        }
+        last.min(until)
     }
 
     /// Queues everything up to the store's present state.
