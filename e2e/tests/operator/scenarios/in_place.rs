@@ -30,7 +30,7 @@ use super::world::{is, list, text, until};
 
 const TENANT_MIB: usize = 100;
 const OBJECTS_PER_MIB: usize = 4;
-const OUTAGE_MAX: Duration = Duration::from_secs(43);
+const OUTAGE_MAX: Duration = Duration::from_secs(45);
 const RESTORE_MAX: Duration = Duration::from_mins(3);
 const STALE_CACHE_MAX: Duration = Duration::from_mins(1);
 const RECOVERY_MAX: Duration = Duration::from_mins(2);

@@ -8,13 +8,13 @@ use crate::cluster::view::{Filled, Retention, VolumeMarks};
 use crate::crd::RestorePhase::{Stopping, Switched};
 use crate::crd::{KEEP_OLD_VOLUMES_SECS, RestoreSpec};
 
-/// kube-controller-manager and the scheduler must exit, because they remember objects that the
-/// restored store lacks. They try to renew their leases two seconds after the last success, and
-/// give up after ten more. The scheduler then goes on working for five, while it tries to release
-/// its lease. No event tells when they have exited, and a new holder would not hasten it.
-const CONTROLLERS_EXIT_SECS: i64 = 2 + 10 + 5;
-/// The least time for which the store stays closed. The time of the closing is rounded down.
-const CLOSED_SECS: i64 = CONTROLLERS_EXIT_SECS + 1;
+/// The least time for which the store stays closed. kube-controller-manager and the scheduler must
+/// exit, because they remember objects that the restored store lacks.
+///
+/// That takes them up to 17 seconds. They try to renew their leases two seconds after the last
+/// success, and give up after ten more. The scheduler then goes on working for five, while it tries
+/// to release its lease. No event tells when they have exited.
+const CLOSED_SECS: i64 = 20;
 
 /// The next step of a restore that keeps the store closed. The last one is the commit.
 pub(super) fn next(restore: &Restore<'_>) -> Result<Step, Halt> {
