@@ -52,7 +52,7 @@ pub(crate) const MILLION_ROW: &str = "million-pods";
 /// Describes that row on the results page.
 pub(crate) const MILLION_METHOD: &str = "\
 The row `long-operations` with a million pods, up to the snapshot. It leaves out the small pages and
-the watch, which would take etcd hours.";
+the watch, which are slow on etcd.";
 
 const PODS: u64 = 100_000;
 pub(super) const WRITES_PER_OBJECT: u64 = 3;
@@ -96,7 +96,7 @@ pub(crate) async fn run_on<Objects: DataSet>(
     let mut results = Results::new();
 
     let server = &mut members.all[0].server;
-    let fill_timeout = STEP_TIMEOUT * 2 * objects.count().div_ceil(PODS) as u32;
+    let fill_timeout = STEP_TIMEOUT * objects.count().div_ceil(PODS) as u32;
     let mut filled = timed_within(fill_timeout, server, fill(server, objects)).await?;
     settle(server).await?;
     let anonymous = Cost::of(server.pid()?)?.anonymous;
