@@ -86,9 +86,9 @@ fn open_outcomes(folder: &Path) -> Result<File> {
     file.with_context(|| format!("open {}", path.display()))
 }
 
-/// One run of a suite on both stores.
+/// One run of a suite.
 pub(super) struct Comparison {
-    /// etcd, then the server under test.
+    /// The server under test, then etcd.
     pub stores: [Store; 2],
     /// The selected tests, with those that the list leaves out.
     pub tests: Vec<Test>,
@@ -115,7 +115,7 @@ impl Comparison {
             server.outcomes = Mutex::default();
         }
         Ok(Self {
-            stores: [Store::open(Program::etcd()?, folder)?, server],
+            stores: [server, Store::open(Program::etcd()?, folder)?],
             tests: part::of(select(all, &args.packages, &args.run)?),
             list,
             again: args.again,
@@ -126,7 +126,7 @@ impl Comparison {
     /// Whether the test has yet to run on this store.
     pub(super) fn is_due(&self, store: &Store, test: &Test) -> bool {
         match store.outcome(test) {
-            _ if self.list.leaves_out(&test.id()) => false,
+            _ if !self.is_needed(store, test) => false,
             None => true,
             Some(Outcome::Fail) => self.again && self.problem(test).is_some(),
             Some(Outcome::Pass | Outcome::Skip) => false,
@@ -135,8 +135,15 @@ impl Comparison {
 
     /// Whether no run would start the test on this store, not even one that repeats failures.
     pub(super) fn is_settled(&self, store: &Store, test: &Test) -> bool {
-        self.list.leaves_out(&test.id())
+        !self.is_needed(store, test)
             || store.outcome(test).is_some() && self.problem(test).is_none()
+    }
+
+    /// etcd is needed only to judge a test that the server has failed or skipped.
+    fn is_needed(&self, store: &Store, test: &Test) -> bool {
+        let [server, _] = &self.stores;
+        let is_in_doubt = matches!(server.outcome(test), Some(Outcome::Fail | Outcome::Skip));
+        !self.list.leaves_out(&test.id()) && (std::ptr::eq(store, server) || is_in_doubt)
     }
 
     pub(super) fn has_time(&self) -> bool {
@@ -144,14 +151,16 @@ impl Comparison {
     }
 
     fn problem(&self, test: &Test) -> Option<&'static str> {
-        let [etcd, server] = self.stores.each_ref().map(|store| store.outcome(test));
+        let [server, etcd] = self.stores.each_ref().map(|store| store.outcome(test));
         judge(etcd, server, self.list.explains_failure(&test.id()))
     }
 
     /// Prints the counts by package, and fails unless the server did as well as etcd.
     pub(super) fn finish(&self) -> Result<()> {
-        say("\nPassed, failed and skipped tests:\n");
-        say("| package | tests | left out | etcd | the server |\n|---|---|---|---|---|");
+        say(
+            "\nPassed, failed and skipped tests; etcd runs those that the server has not passed:\n",
+        );
+        say("| package | tests | left out | the server | etcd |\n|---|---|---|---|---|");
         for tests in self.tests.chunk_by(|a, b| a.package == b.package) {
             say(&self.row(&tests[0].package, tests));
         }
@@ -186,7 +195,7 @@ impl Comparison {
 
     fn row(&self, title: &str, tests: &[Test]) -> String {
         let run = self.not_left_out(tests);
-        let [etcd, server] = self.stores.each_ref().map(|store| {
+        let [server, etcd] = self.stores.each_ref().map(|store| {
             let counts = WORDS.map(|(_, outcome)| {
                 let ended_so = run
                     .iter()
@@ -196,17 +205,17 @@ impl Comparison {
             counts.join(", ")
         });
         let (all, left) = (tests.len(), tests.len() - run.len());
-        format!("| {title} | {all} | {left} | {etcd} | {server} |")
+        format!("| {title} | {all} | {left} | {server} | {etcd} |")
     }
 }
 
 /// Says what is wrong with a test's outcomes, if anything. `None` is a test that has not run.
 fn judge(etcd: Option<Outcome>, server: Option<Outcome>, explained: bool) -> Option<&'static str> {
     use Outcome::{Fail, Pass, Skip};
-    match (etcd?, server) {
-        (Fail, _) if !explained => Some("fails on etcd, and the list gives no reason"),
-        (Pass, Some(Fail | Skip)) => Some("passes only on etcd"),
-        (Skip, Some(Fail)) => Some("fails only on the server"),
+    match (etcd?, server?) {
+        (Fail, Fail | Skip) if !explained => Some("fails on etcd, and the list gives no reason"),
+        (Pass, Fail | Skip) => Some("passes only on etcd"),
+        (Skip, Fail) => Some("fails only on the server"),
         _ => None,
     }
 }
@@ -258,9 +267,36 @@ mod tests {
     }
 
     #[test]
-    fn a_failure_on_etcd_needs_a_reason() {
-        assert!(judge(Some(Fail), Some(Pass), false).is_some());
-        assert!(judge(Some(Fail), Some(Fail), true).is_none());
+    fn a_failure_on_etcd_excuses_the_server_only_with_a_reason() {
+        for server in [Fail, Skip] {
+            assert!(judge(Some(Fail), Some(server), false).is_some());
+            assert!(judge(Some(Fail), Some(server), true).is_none());
+        }
+    }
+
+    #[test]
+    fn only_a_test_that_the_server_has_not_passed_is_due_on_etcd() {
+        for (outcome, needs_etcd) in [(Pass, false), (Fail, true), (Skip, true)] {
+            let folder = tempfile::tempdir().unwrap();
+            let open = |name: &str| {
+                let path = folder.path().join(name);
+                fs::write(&path, name).unwrap();
+                Store::open(Program::other(&path).unwrap(), folder.path()).unwrap()
+            };
+            let comparison = Comparison {
+                stores: ["server", "etcd"].map(open),
+                tests: vec![test("a", "T1")],
+                list: Expected::default(),
+                again: false,
+                deadline: None,
+            };
+            let ([server, etcd], test) = (&comparison.stores, &comparison.tests[0]);
+            assert!(comparison.finish().is_err());
+
+            server.record(test, outcome, Duration::ZERO).unwrap();
+            assert_eq!(comparison.is_due(etcd, test), needs_etcd);
+            assert_eq!(comparison.finish().is_err(), needs_etcd);
+        }
     }
 
     #[test]

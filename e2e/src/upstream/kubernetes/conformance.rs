@@ -55,7 +55,8 @@ struct Spec {
     run_time: u64,
 }
 
-/// Runs the selected tests on a cluster that is stored in etcd, and then on one in the server.
+/// Runs the selected tests on a cluster that is stored in the server, and then those that have not
+/// passed on one in etcd.
 pub fn run(args: &Args) -> Result<()> {
     let progress = Progress::new();
     up::prepare(&progress)?;

@@ -50,7 +50,7 @@ struct Suite {
     test2json: PathBuf,
 }
 
-/// Runs each selected test on etcd, and then on the server under test.
+/// Runs each selected test on the server under test, and then on etcd unless it has passed.
 pub fn run(args: &Args) -> Result<()> {
     packages::ensure_named(&["iproute2"])?;
     let sources = Sources::open()?;

@@ -1,9 +1,9 @@
-//! Runs Kubernetes' integration and conformance tests on etcd and on the server under test.
+//! Runs Kubernetes' integration and conformance tests on the server under test.
 //!
-//! Promises: etcd is the judge. A run fails if a test passes on etcd and not on the server, if a
-//! test fails on etcd and its list in `e2e/expected` gives no reason, or if a selected test has not
-//! run. Outcomes are kept under the checksum of each store's program, so a run goes on where the
-//! last one stopped, and a new build of the server does not repeat etcd's part.
+//! Promises: a test that does not pass runs on etcd too, which is the judge. A run fails if such a
+//! test does better on etcd, if it fails there and its list in `e2e/expected` gives no reason, or
+//! if a selected test has not run. Outcomes are kept under the checksum of each store's program, so
+//! a run goes on where the last one stopped.
 //!
 //! Not here: Kubernetes' storage tests, which have a fixed list of outcomes (`upstream/mod.rs`).
 
