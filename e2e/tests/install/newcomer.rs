@@ -184,7 +184,6 @@ fn cargo_test(package: &Path, options: &[&str], files: &[(&str, &str)]) -> Resul
         .arg("--manifest-path")
         .arg(package.join("Cargo.toml"))
         .env("CARGO_TARGET_DIR", package.join("target"))
-        .env("TEST_RUNNER", "cargo")
         .output()?;
     Ok(output)
 }
