@@ -101,10 +101,13 @@ pub(super) fn publish(soak: &Soak<'_>, phases: &[Phase], checks: &[Check]) -> Re
         format!("{overview}\n## Journal\n\n```text\n{journal}\n```\n"),
     )
     .with_context(|| path.display().to_string())?;
-    save_logs(soak, &cache.join("logs/soak"))?;
     say(&format!("The report is in {}.", path.display()));
+
     let failed = checks.iter().filter(|(_, found)| found.is_err());
     let failed: Vec<&str> = failed.map(|(check, _)| *check).collect();
+    if !failed.is_empty() {
+        save_logs(soak, &cache.join("logs/soak"))?;
+    }
     ensure!(
         failed.is_empty(),
         "these do not hold: {}",
