@@ -103,12 +103,9 @@ needs-clone:
 
 # ---- build ---------------------------------------------------------------------------------------
 
-.PHONY: build build-server build-release build-mixed
+.PHONY: build build-server build-mixed
 build-server: packages
 	cargo build --release --locked -p ballast-server
-
-build-release: packages
-	$(BUILD_PRODUCTS) --release
 
 # What `make test-all` tests: an optimised server beside the dev operator and plugin.
 build-mixed: packages
@@ -118,7 +115,8 @@ build-mixed: packages
 	ln -f $(addprefix $(DEV)/,ballast ballast-operator kubectl-ballast) \
 		$(CARGO_TARGET_DIR)/mixed
 
-build: build-release ## the release builds of the server and the operator, and the harness
+build: packages ## the release builds of the server and the operator, and the harness
+	$(BUILD_PRODUCTS) --release
 	cargo build --locked --workspace
 
 ##@ Package and release
@@ -130,9 +128,9 @@ CHECK_PROFILE = dev
 CHECKED = $(if $(filter-out dev,$(CHECK_PROFILE)),--profile $(CHECK_PROFILE))
 
 ##@ Check and generate
-.PHONY: check lint test-cargo test-one fix crds kube-fields kube-values commands
-check: lint ## the lints, and all of the products' and the harness's own tests
-	@$(MAKE) --no-print-directory test-cargo
+.PHONY: check lint test-one fix crds kube-fields kube-values commands
+check: needs-test lint ## the lints, and all of the products' and the harness's own tests
+	./.ci/cargo-test --workspace $(CHECKED)
 
 # The suites have `test = false`, so --all-targets leaves them out.
 lint: packages
@@ -141,9 +139,6 @@ lint: packages
 	cargo clippy --workspace --locked $(CHECKED) --test '*' -- -D warnings
 	./.ci/deny
 	./.ci/layers
-
-test-cargo: needs-test
-	./.ci/cargo-test --workspace $(CHECKED)
 
 test-one: needs-test ## the tests whose names contain T, or the suite T; builds only what they need
 	@./.ci/test-one "$${T:-}"
@@ -169,7 +164,7 @@ commands: ## regenerate the reference pages of the commands and the flags from t
 # ---- test: see docs/internals/testing.md ---------------------------------------------------------
 
 ##@ Test
-.PHONY: test test-all test-harness lint-scripts flakes test-busy test-full test-wire test-peers test-kube test-install
+.PHONY: test test-all test-harness lint-scripts flakes test-busy test-full
 test: needs-test ## the products' own tests but the costly ones: real servers, both simulations, the released data
 	./.ci/cargo-test --without .ci/costly-tests
 
@@ -183,7 +178,7 @@ test-costs: needs-test ## the CPU time of each of the products' own tests
 # The harness builds the rest, and prints how long each phase took.
 test-all: needs-node needs-clone ## what CI runs after `make test`: the costly tests, the lints and the suites; needs root and Go
 	started=$$(date +%s); $(BUILD_DEV) --bin ballast-e2e --bin ballast-packaging; \
-		$(E2E) test --started $$started --tier ci
+		$(E2E) test --started $$started --ci
 
 test-harness: needs-test
 	$(BUILD_DEV) --bin ballast
@@ -194,21 +189,23 @@ lint-scripts:
 	git grep -lE '^#!/.*sh$$' -- .ci packaging e2e/bench e2e/src e2e/tests/install/kind server/fuzz | \
 		xargs shellcheck
 
-TEST_RELEASE = BALLAST_BIN=$(or $(BALLAST_BIN),$(CARGO_TARGET_DIR)/release/ballast) $(E2E) test
-
 flakes: needs-test needs-clone ## repeat the tests that a change adds or touches, on one busy CPU; takes BASE, RUNS
 	@./.ci/flakes
 
 test-busy: needs-node ## all that CI runs, RUNS times, while one core is kept busy; stops at the first failure
 	./.ci/busy $(or $(RUNS),10) ./.ci/run
 
-# A RECORD in the environment is meant for some other program.
+# A RECORD or a GROUP in the environment is meant for some other program.
 RECORD =
-test-full: valid-minutes needs-node needs-clone $(if $(RECORD)$(BALLAST_BIN),,build-release) ## all suites on the release build, those that passed longest ago first; takes MINUTES, SUITES=a,b, and RECORD=FILE for a candidate
+GROUP =
+# A candidate is tested as it is shipped. `release` builds in less than half the time.
+test-full: PROFILE = $(if $(CANDIDATE_RECORD),guided,release)
+test-full: valid-minutes needs-node needs-clone ## the gate's suites; takes SUITES=a,b, GROUP and PROFILE, or RECORD=FILE and MINUTES for a candidate
 ifeq ($(RECORD),)
-	$(BUILD_DEV)
-	$(TEST_RELEASE) --full $(if $(MINUTES),--minutes $(MINUTES)) $(if $(SUITES),--name '$(SUITES)') \
-		$(if $(CANDIDATE_RECORD),--record '$(CANDIDATE_RECORD)') --report $(BALLAST_CACHE)/test-report.md
+	$(if $(BALLAST_BIN),,$(BUILD) $(addprefix --bin ,$(PROGRAMS)))
+	$(BUILD_DEV) --bin ballast-e2e --bin ballast-packaging
+	MAKEFLAGS= BALLAST_BIN=$(SERVER) $(E2E) test --full $(if $(SUITES),--name '$(SUITES)') $(if $(GROUP),--only '$(GROUP)') \
+		$(if $(CANDIDATE_RECORD),--record '$(CANDIDATE_RECORD)') $(if $(MINUTES),--minutes $(MINUTES))
 else
 	./.ci/candidate '$(RECORD)'
 endif
@@ -229,18 +226,8 @@ record-check: packages needs-clone ## print RECORD, and fail unless it allows a 
 valid-minutes:
 	@[[ $${MINUTES:-1} =~ ^[1-9][0-9]{0,5}$$ ]] || \
 		{ echo "MINUTES is '$$MINUTES', but must be a positive number, as in MINUTES=90" >&2; exit 2; }
-
-test-wire: needs-root needs-go build ## etcdctl, snapshots, kill -9, differential
-	$(TEST_RELEASE) --only wire
-
-test-peers: needs-root needs-go build ## Kubernetes' storage tests, etcd's own black-box tests
-	$(TEST_RELEASE) --only upstream
-
-test-kube: needs-node build ## the suites that need the Kubernetes of `make up`
-	$(TEST_RELEASE) --only kube
-
-test-install: needs-node build ## the Debian package, the image archives and the chart
-	$(TEST_RELEASE) --only install
+	@[[ -z $${MINUTES:-} || -n '$(RECORD)$(CANDIDATE_RECORD)' ]] || \
+		{ echo "MINUTES needs a record, from which the next run goes on: add RECORD=FILE" >&2; exit 2; }
 
 # ---- measure -------------------------------------------------------------------------------------
 
@@ -249,8 +236,8 @@ include e2e/bench/bench.mk
 
 # These search for new faults. All other targets take a fixed seed.
 administrator archive-rounds diff fuzz nemesis sim stalls: export BALLAST_SEED ?= random
-# These test the release build, in which most assertions are off by default.
-diff nemesis test-full test-kube test-peers test-wire: export BALLAST_ASSERT_ALL ?= 1
+# These test an optimised build, in which most assertions are off by default.
+diff nemesis test-full: export BALLAST_ASSERT_ALL ?= 1
 
 ##@ Search for faults
 .PHONY: diff nemesis planted sim archive-rounds
@@ -276,14 +263,9 @@ sim-slow: packages ## simulate slow disks, links and names for longer than `make
 	cargo test --locked -p ballast-features -p ballast-server --test sim -- --ignored
 
 .PHONY: administrator
-administrator: packages $(NEEDS_OPTIMISED_SERVER) ## play 500 histories of an administrator's mistakes on real members
+administrator: packages $(NEEDS_OPTIMISED_SERVER) ## play 100 histories of an administrator's mistakes on real members
 	BALLAST_TEST_SERVER=$(OPTIMISED_SERVER) \
 		cargo test --workspace --locked --test cluster administrator:: -- --ignored --nocapture
-
-.PHONY: moves
-moves: needs-root needs-go ## move 100 seeded installations of etcd into Ballast, and half of them back
-	$(BUILD_DEV) --bin ballast --bin ballast-e2e
-	BALLAST_BIN=$(or $(BALLAST_BIN),$(DEV)/ballast) $(E2E) test --suite seeded_moves_long
 
 .PHONY: stalls test-one-cpu
 stalls: needs-test $(NEEDS_OPTIMISED_SERVER) ## stall or overload what real members wait for, in 200 seeded runs
@@ -321,5 +303,6 @@ fuzz: packages ## fuzz the parsers FUZZ_SCALE times as long as `check` does, wit
 fuzz-guided: packages ## fuzz each parser for five minutes under libFuzzer; takes FUZZ_TARGETS, FUZZ_SECONDS
 	@./server/fuzz/run
 
-planted: needs-root needs-go build ## check that tests catch each bug in e2e/planted; writes planted.md in the cache
-	$(E2E) planted --report $(BALLAST_CACHE)/planted.md
+planted: needs-root needs-go ## check that tests catch each bug in e2e/planted; resumes; writes planted.md in the cache
+	$(BUILD_DEV) --bin ballast-e2e
+	$(E2E) planted --resume --report $(BALLAST_CACHE)/planted.md

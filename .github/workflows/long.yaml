@@ -1,24 +1,22 @@
-# Runs a part of the long tier each night. `make test-full` begins with the suites that passed
-# longest ago, so successive runs cover all suites. docs/internals/testing.md describes the tiers.
+# Runs the gate's suites on the guided build each night, and the fuzzers with coverage feedback.
+# docs/internals/testing.md describes both. Nothing here counts for the record of a candidate.
 name: long
 on:
   schedule:
   - cron: '17 1 * * *'
   workflow_dispatch:
-    inputs:
-      minutes:
-        description: The minutes for the suites, after the build; at most 270
-        type: number
-        default: 270
 permissions:
   contents: read
-# Two runs at once would choose the same suites, and one would lose the other's record.
-concurrency: long
 defaults:
   run:
     shell: bash
 jobs:
+  # A job may take six hours, so each group of suites has one of its own.
   suites:
+    strategy:
+      fail-fast: false
+      matrix:
+        group: [sources, wire, upstream, kube, install]
     runs-on: ${{ vars.LONG_RUNNER || 'ubuntu-26.04' }}
     # The suites need root on Debian, and make cgroups, loop devices and containers of their own.
     # Those containers' overlay file systems cannot lie on another overlay, hence the volumes.
@@ -27,8 +25,6 @@ jobs:
       options: --privileged --init --cgroupns=host
       volumes: ['/dev:/dev', '/lib/modules:/lib/modules:ro', /tmp, /var/tmp]
     timeout-minutes: 360
-    env:
-      RECORD_KEY: suites-${{ github.run_id }}-${{ github.run_attempt }}
     steps:
     - uses: actions/checkout@v7
       with:
@@ -54,25 +50,25 @@ jobs:
           -Dartifact=org.apache.maven:apache-maven:3.10.3:tar.gz:bin -DoutputDirectory=/opt
         ln -s /opt/clients/bin/{python3.15,java,javac} /opt/apache-maven-3.10.3/bin/mvn /usr/local/bin
 
-    # A cache entry cannot be replaced, so each run saves a new one and restores the latest.
-    - uses: actions/cache/restore@v6
-      with:
-        path: ~/.cache/ballast/suites.json
-        key: ${{ env.RECORD_KEY }}
-        restore-keys: suites-
-    # This step's limit is below the job's, so that the record is saved even after a hang.
-    - run: make test-full MINUTES="$BUDGET"
+    # This step's limit is below the job's, so that the logs are saved even after a hang.
+    - run: make test-full PROFILE=guided GROUP=${{ matrix.group }}
       timeout-minutes: 340
-      env:
-        BUDGET: ${{ inputs.minutes || 270 }}
-    - if: always()
-      uses: actions/cache/save@v6
+    - if: failure()
+      uses: actions/upload-artifact@v7
       with:
-        path: ~/.cache/ballast/suites.json
-        key: ${{ env.RECORD_KEY }}
+        name: logs-${{ matrix.group }}
+        path: ~/.cache/ballast/logs
 
-    - name: Show the report
-      if: always()
-      run: |
-        report=~/.cache/ballast/test-report.md
-        [ ! -f "$report" ] || cat "$report" >>"$GITHUB_STEP_SUMMARY"
+  fuzz:
+    runs-on: ubuntu-26.04
+    container: rust:1.100.1-bookworm
+    timeout-minutes: 90
+    steps:
+    - uses: actions/checkout@v7
+    - run: rustup toolchain install
+    - run: make fuzz-guided
+    - if: failure()
+      uses: actions/upload-artifact@v7
+      with:
+        name: fuzz
+        path: ~/.cache/ballast/fuzz

@@ -64,8 +64,8 @@ bench-slow: needs-root needs-go $(if $(BALLAST_BIN),,build-server) ## service on
 	BALLAST_BIN=$(or $(BALLAST_BIN),$(CARGO_TARGET_DIR)/release/ballast) $(DEV)/ballast-bench bench-slow \
 		$(or $(strip $(SLOW_OPTIONS)),$(SLOW_TABLE))
 
-latency: needs-go build-measure ## latency beside etcd during compaction and defrag of KEYS keys
-	$(MEASURE) latency --keys $(KEYS) $(LATENCY_TABLE)
+latency: needs-go $(if $(BALLAST_BIN),build-bench,build-measure) ## latency beside etcd during compaction and defrag of KEYS keys
+	$(if $(BALLAST_BIN),$(BENCH),$(MEASURE)) latency --keys $(KEYS) $(LATENCY_TABLE)
 
 shares: build-measure ## latency beside a flooding client, with and without --client-share
 	$(MEASURE) shares

@@ -13,6 +13,7 @@ use ballast_testkit::oracles::Kv;
 use ballast_testkit::oracles::leases::{Expiring, Leases};
 use ballast_testkit::oracles::reference::Reference;
 use ballast_testkit::oracles::watch::Session;
+use ballast_testkit::{part, seed};
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
@@ -96,7 +97,9 @@ pub fn run(args: &Args) -> Result<()> {
         packages::ensure_named(&["libfaketime"])?;
         Program::under_test()?
     };
-    let seed = args.seed.unwrap_or_else(ballast_testkit::seed::one);
+    // The parts of a suite take consecutive seeds, and with them different flags.
+    let seed_of_part = || seed::one() + part::requested().number as u64 - 1;
+    let seed = args.seed.unwrap_or_else(seed_of_part);
     // etcd lacks one of the operator's flags.
     let deployment = if args.etcd {
         Deployment::Defaults

@@ -150,7 +150,7 @@ pub fn run(args: &Args) -> Result<()> {
     fs::create_dir_all(&workplace.folder)?;
 
     let mut outcomes: Vec<Outcome> = workplace.load(OUTCOMES);
-    if args.resume && paths::may_use_cached_outcomes() {
+    if args.resume {
         let is_caught = |outcome: &&Outcome| outcome.tree == workplace.tree && outcome.caught();
         for known in outcomes.iter().filter(is_caught) {
             plants.retain(|plant| plant.name != known.plant.name);
@@ -298,7 +298,7 @@ fn read_patches(root: &Path, name: Option<&str>) -> Result<Vec<Patch>> {
             patches.push(plant);
         }
     }
-    // In this order, a part of the suite needs few runs without a patch.
+    // In this order, a part of the run needs few runs without a patch.
     patches.sort_by(|a, b| (&a.caught_by, &a.name).cmp(&(&b.caught_by, &b.name)));
     Ok(patches)
 }

@@ -87,10 +87,15 @@ impl Programs {
         command.env("RUST_LIB_BACKTRACE", "0");
         command.envs(self.server.iter().map(|server| ("BALLAST_BIN", server)));
         command.envs(suite.environment.iter().copied());
-        // This also keeps the part of `planted` from dividing the suites that judge its bugs.
+        // This also keeps a part of `make planted` from dividing the suites that judge its bugs.
         command.env(part::VARIABLE, suite.part.to_string());
-        if suite.tier == Tier::Long && std::env::var_os(seed::VARIABLE).is_none() {
-            command.env(seed::VARIABLE, "random");
+        if suite.tier == Tier::Long {
+            let seed = std::env::var_os(seed::VARIABLE).unwrap_or("random".into());
+            command.env(seed::VARIABLE, seed);
+
+            // The server's own tests would otherwise start the dev build.
+            let server = std::env::var_os("BALLAST_BIN");
+            command.envs(server.map(|server| ("BALLAST_TEST_SERVER", server)));
         }
         Ok(command)
     }

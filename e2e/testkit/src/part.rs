@@ -15,6 +15,11 @@ pub struct Part {
 }
 
 impl Part {
+    pub const WHOLE: Self = Self {
+        number: 1,
+        count: 1,
+    };
+
     fn parse(text: &str) -> Option<Self> {
         let (number, count) = text.split_once('/')?;
         let (number, count) = (number.parse().ok()?, count.parse().ok()?);
@@ -37,15 +42,19 @@ impl fmt::Display for Part {
     }
 }
 
+/// The part that this process is to run.
+pub fn requested() -> Part {
+    let text = std::env::var(VARIABLE).unwrap_or_default();
+    match Part::parse(&text) {
+        Some(part) => part,
+        None if text.is_empty() => Part::WHOLE,
+        None => panic!("{VARIABLE} must be like 2/5, but is `{text}`"),
+    }
+}
+
 /// The items that belong to the requested part.
 pub fn of<T>(items: impl IntoIterator<Item = T>) -> Vec<T> {
-    let items = items.into_iter().collect();
-    let requested = std::env::var(VARIABLE).unwrap_or_default();
-    match Part::parse(&requested) {
-        Some(part) => part.select(items),
-        None if requested.is_empty() => items,
-        None => panic!("{VARIABLE} must be like 2/5, but is `{requested}`"),
-    }
+    requested().select(items.into_iter().collect())
 }
 
 #[cfg(test)]

@@ -104,8 +104,8 @@ fn debians_older_toolchains_are_not_installed() -> Result<()> {
 #[test]
 fn a_target_that_needs_root_says_so_before_it_compiles() -> Result<()> {
     let machine = Machine::with("cc pkg-config")?;
-    let targets = "up down test-all test-full test-busy test-wire test-peers test-kube \
-                   test-install nemesis soak planted bench-nodes bench-slow";
+    let targets =
+        "up down test-all test-full test-busy nemesis soak planted bench-nodes bench-slow";
     for target in targets.split(' ') {
         let (passed, said) = machine.run(NOBODY, &format!("make {target}"))?;
         let is_refused = !passed && said.starts_with("this target needs root");

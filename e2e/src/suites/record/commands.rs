@@ -8,8 +8,7 @@ use super::log::{Event, Log};
 use super::{Record, doubts, guides};
 use crate::host::paths;
 use crate::progress::say;
-use crate::suites::list::{SUITES, Suite};
-use crate::suites::results::Results as _;
+use crate::suites::list::{Suite, gate};
 use crate::suites::sources::{self, is_source};
 
 /// Arguments of `ballast-e2e record`.
@@ -38,18 +37,19 @@ enum Action {
 
 pub fn run(args: &Args) -> Result<()> {
     let record = Record::open(&args.file, &paths::repository())?;
+    let suites = gate();
     match &args.action {
         Action::Candidate => {
             record.name_candidate()?;
             say(&format!("The candidate is now {}.", record.head));
         }
         Action::Mend { repeat } => {
-            let repeated = record.mend(&SUITES, repeat)?.join(", ");
+            let repeated = record.mend(&suites, repeat)?.join(", ");
             say(&format!("These are due on {}: {repeated}.", record.head));
         }
         Action::Check => {
-            say(&record.report(&SUITES)?);
-            record.check(&SUITES)?;
+            say(&record.report(&suites)?);
+            record.check(&suites)?;
             say("Every suite has passed, and no source has changed since the last mend.");
         }
     }

@@ -1,4 +1,4 @@
-//! Lists the pages of the manual whose commands a long suite or one of CI's suites runs.
+//! Lists the pages of the manual whose commands a suite of the gate runs.
 
 use crate::suites::list::Suite;
 
@@ -7,7 +7,7 @@ const GUIDES: [(&str, &[&str]); 14] = [
     ("README.md", &["install_newcomer"]),
     ("docs/disaster-recovery.md", &["operator_scenarios"]),
     ("docs/install.md", &["install_newcomer"]),
-    ("docs/operate/history.md", &["operator_basics"]),
+    ("docs/operate/history.md", &["operator_scenarios"]),
     ("docs/operate/monitoring.md", &["prometheus_operator"]),
     ("docs/operate/outgrowing.md", &["guide_outgrowing"]),
     ("docs/operate/space.md", &["operator_scenarios"]),
@@ -39,7 +39,7 @@ mod tests {
     use std::path::Path;
 
     use super::*;
-    use crate::suites::list::SUITES;
+    use crate::suites::list::gate;
     use crate::upstream::list_files;
 
     #[test]
@@ -63,7 +63,7 @@ mod tests {
     #[test]
     fn every_name_in_the_list_stands_for_a_suite() {
         for name in GUIDES.iter().flat_map(|(_, followers)| *followers) {
-            let exists = SUITES.iter().any(|suite| suite.name.starts_with(name));
+            let exists = gate().iter().any(|suite| suite.name.starts_with(name));
             assert!(exists, "{name}");
         }
     }

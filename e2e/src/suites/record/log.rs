@@ -171,7 +171,7 @@ impl Log {
         {
             return run.seed;
         }
-        if suite.tier == Tier::Ci {
+        if suite.tier != Tier::Long {
             return None;
         }
 

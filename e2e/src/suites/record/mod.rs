@@ -1,6 +1,6 @@
 //! Keeps the results of a release candidate in a file that is committed, with one event a line.
 //!
-//! Promises: the file only grows. It takes only whole suites, which have run on the release build
+//! Promises: the file only grows. It takes only whole suites, which have run on the shipped build
 //! of a clean checkout of the recorded commit. A clone that has the file needs nothing else to go
 //! on.
 //!
@@ -12,17 +12,18 @@ mod log;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{ErrorKind, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, ensure};
 use k8s_openapi::jiff::Timestamp;
 
 use self::log::{Event, Log, PASSED, Run};
-use super::list::{Suite, Tier};
-use super::results::{Ended, Results};
+use super::list::Suite;
+use super::runner::Ended;
 use super::sources::{self, is_source, tree_id};
 
 pub(super) struct Record {
@@ -44,10 +45,7 @@ impl Record {
 
     /// Checks that the clone is what the record wants tested. A new record takes it as its
     /// candidate.
-    pub(super) fn begin_run(&self, narrowing_variable: Option<&str>) -> Result<()> {
-        if let Some(variable) = narrowing_variable {
-            bail!("a record takes only whole suites: unset {variable}, or run without the record");
-        }
+    pub(super) fn begin_run(&self) -> Result<()> {
         let head = &self.head;
         ensure!(
             tree_id(&self.root)? == *head,
@@ -164,30 +162,36 @@ fn doubts<'a>(log: &Log, suites: impl Iterator<Item = &'a Suite>) -> Vec<String>
     suites.filter_map(doubt).collect()
 }
 
-impl Results for Record {
-    fn due(&self, suites: &[Suite]) -> Result<Vec<Suite>> {
+/// What a run asks of the record.
+impl Record {
+    /// Those of the suites that have yet to pass, in the order in which they should run.
+    pub(super) fn due(&self, suites: &[Suite]) -> Result<Vec<Suite>> {
         let log = self.read()?;
         let mut due = suites.to_vec();
         due.retain(|suite| log.is_missing(suite) || log.has_failed(suite));
 
-        // A second try of a failed suite comes last, or it could use up every run. The long suites
-        // come first, because CI runs the others.
-        due.sort_by_key(|suite| (!log.is_missing(suite), suite.tier == Tier::Ci));
+        // A second try of a failed suite comes last, or it could use up every run.
+        due.sort_by_key(|suite| !log.is_missing(suite));
         Ok(due)
     }
 
-    fn expected_time(&self, suite: &Suite) -> Result<Duration> {
+    /// For each suite the length of its last pass, or its timeout if it has never passed.
+    pub(super) fn expected_times(&self, suites: &[Suite]) -> Result<BTreeMap<&str, Duration>> {
         let log = self.read()?;
-        let last_pass = log.runs(suite).into_iter().rfind(|run| run.passed);
-        let secs = last_pass.map_or(suite.timeout_secs, |run| run.secs);
-        Ok(Duration::from_secs(secs))
+        let with_time = |suite: &Suite| {
+            let last_pass = log.runs(suite).into_iter().rfind(|run| run.passed);
+            let secs = last_pass.map_or(suite.timeout_secs, |run| run.secs);
+            (suite.name, Duration::from_secs(secs))
+        };
+        Ok(suites.iter().map(with_time).collect())
     }
 
-    fn seed(&self, suite: &Suite) -> Result<Option<u64>> {
+    /// The seed that the suite must be given, unless it keeps the fixed seeds of its sources.
+    pub(super) fn seed(&self, suite: &Suite) -> Result<Option<u64>> {
         Ok(self.read()?.seed(suite))
     }
 
-    fn add(&self, ended: &Ended) -> Result<()> {
+    pub(super) fn add(&self, ended: &Ended) -> Result<()> {
         let suite = &ended.suite;
         self.append(&Event::Run(Run {
             suite: suite.name.to_owned(),
@@ -203,7 +207,8 @@ impl Results for Record {
         }))
     }
 
-    fn report(&self, suites: &[Suite]) -> Result<String> {
+    /// A Markdown table, whose columns also line up on a terminal.
+    pub(super) fn report(&self, suites: &[Suite]) -> Result<String> {
         let row = |[suite, result, commit, build, seed, secs]: [&str; 6]| {
             format!(
                 "| {suite:<26} | {result:<8} | {commit:<8.8} | {build:<7} | {seed:>10} | {secs:>7} |\n"

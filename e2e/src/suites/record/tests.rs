@@ -6,7 +6,7 @@ use tempfile::TempDir;
 
 use super::*;
 use crate::host::{command, paths};
-use crate::suites::list::{SUITES, named};
+use crate::suites::list::{gate, named};
 
 const FILE: &str = "record.jsonl";
 /// Stands in for the Makefile of a candidate, and shows what a run would see.
@@ -58,7 +58,7 @@ impl Project {
         self.shell(&format!(".ci/candidate {FILE}")).unwrap();
         let checkout = self.0.path().join("cache/candidate/tree");
         let record = Record::open(&self.root().join(FILE), &checkout).unwrap();
-        record.begin_run(None).unwrap();
+        record.begin_run().unwrap();
         record
     }
 
@@ -86,6 +86,7 @@ fn end_with_seed(record: &Record, name: &str, passed: bool, seed: Option<u64>) {
         seed,
         took: Duration::from_secs(7),
         compiling: Duration::ZERO,
+        log: PathBuf::new(),
     };
     record.add(&ended).unwrap();
 }
@@ -116,15 +117,12 @@ fn standing(record: &Record, name: &str) -> &'static str {
 #[test]
 fn a_narrowed_run_records_nothing() {
     let project = Project::new();
-    let by_script = project.shell(&format!("BALLAST_MOVE_SEEDS=7 .ci/candidate {FILE}"));
-    let by_harness = project.record().begin_run(Some("BALLAST_MOVE_SEEDS"));
-    for refusal in [by_script.unwrap_err(), by_harness.unwrap_err()] {
-        let refusal = refusal.to_string();
-        assert!(refusal.contains("unset BALLAST_MOVE_SEEDS"), "{refusal}");
-    }
+    let narrowed = project.shell(&format!("BALLAST_MOVE_SEEDS=7 .ci/candidate {FILE}"));
+    let refusal = narrowed.unwrap_err().to_string();
+    assert!(refusal.contains("unset BALLAST_MOVE_SEEDS"), "{refusal}");
 
     project.shell("echo edit >src/code").unwrap();
-    let refusal = project.record().begin_run(None).unwrap_err().to_string();
+    let refusal = project.record().begin_run().unwrap_err().to_string();
     assert!(refusal.contains("only a clean checkout"), "{refusal}");
     assert!(!project.root().join(FILE).exists());
 }
@@ -158,7 +156,7 @@ fn another_seed_erases_no_failure() {
     end_with_seed(&record, "diff", true, failed_seed.map(|seed| seed + 1));
     assert_eq!(standing(&record, "diff"), "failed");
     assert_eq!(seed(&record, "diff"), failed_seed);
-    assert_eq!(due(&record), ["soak", "tutorial", "diff"]);
+    assert_eq!(due(&record), ["tutorial", "soak", "diff"]);
 
     end(&record, "diff", true);
     assert_eq!(standing(&record, "diff"), "passed");
@@ -261,9 +259,9 @@ fn a_failure_on_a_commit_that_no_longer_exists_needs_a_mend_like_any_other() {
 fn another_number_of_parts_makes_all_parts_due() {
     let project = Project::new();
     let record = project.begin_run();
-    end(&record, "administrator_1", true);
+    end(&record, "nemesis_1", true);
 
-    let mut part = named("administrator_1").unwrap();
+    let mut part = named("nemesis_1").unwrap();
     assert!(record.due(&[part]).unwrap().is_empty());
     part.part.count += 1;
     assert_eq!(record.due(&[part]).unwrap().len(), 1);
@@ -288,8 +286,8 @@ fn a_new_clone_goes_on_where_the_record_ends() {
     assert_eq!(due(&record), ["soak", "tutorial"]);
     assert_eq!(seed(&record, "soak"), seed_of_soak);
     assert_ne!(seed(&record, "diff"), seed_of_soak);
-    let expected_time = record.expected_time(&named("diff").unwrap());
-    assert_eq!(expected_time.unwrap().as_secs(), 7);
+    let expected_times = record.expected_times(&suites()).unwrap();
+    assert_eq!(expected_times["diff"].as_secs(), 7);
 
     end(&record, "soak", true);
     assert_eq!(due(&record), ["tutorial"]);
@@ -310,7 +308,7 @@ fn a_mend_repeats_the_failed_and_the_named_suites_with_their_seeds() {
         assert!(project.mend(named).is_err(), "{named:?}");
     }
     assert_eq!(project.mend(&["soa"]).unwrap(), ["diff", "soak"]);
-    assert!(before.begin_run(None).is_err());
+    assert!(before.begin_run().is_err());
 
     // This run of the old commit ends after the mend.
     end(&before, "soak", true);
@@ -365,17 +363,17 @@ fn a_release_needs_every_suite_on_todays_sources_and_guides() {
 #[test]
 fn a_mend_of_the_harness_repeats_all_parts_of_a_failed_suite() {
     let project = Project::new();
-    end(&project.begin_run(), "administrator_2", false);
-    let mend = || project.record().mend(&SUITES, &["soak".to_owned()]);
+    end(&project.begin_run(), "nemesis_2", false);
+    let mend = || project.record().mend(&gate(), &["soak".to_owned()]);
 
     project.shell("echo second >src/code").unwrap();
     let refusal = mend().unwrap_err().to_string();
     assert!(refusal.contains("commit src/code first"), "{refusal}");
     project.commit("true");
-    assert_eq!(mend().unwrap(), ["administrator_2", "soak"]);
+    assert_eq!(mend().unwrap(), ["nemesis_2", "soak"]);
 
     project.commit("mkdir e2e; touch e2e/list");
-    let expected = ["administrator_1", "administrator_2", "soak"];
+    let expected = ["nemesis_1", "nemesis_2", "nemesis_3", "soak"];
     assert_eq!(mend().unwrap(), expected);
 }
 

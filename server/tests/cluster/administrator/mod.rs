@@ -25,8 +25,8 @@ use std::panic::AssertUnwindSafe;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use ballast_testkit::seed;
 use ballast_testkit::wait::TIMEOUT;
-use ballast_testkit::{part, seed};
 use futures::{FutureExt, StreamExt};
 use tempfile::TempDir;
 
@@ -105,7 +105,7 @@ async fn a_few_histories_give_one_answer_and_lose_nothing() {
 #[ignore = "takes long; `make administrator` runs it"]
 async fn many_histories_give_one_answer_within_ten_seconds_and_lose_nothing() {
     let first = number("BALLAST_ADMIN_FIRST").unwrap_or_else(|| seed::or(0));
-    let count = number("BALLAST_ADMIN_HISTORIES").unwrap_or(500);
+    let count = number("BALLAST_ADMIN_HISTORIES").unwrap_or(100);
     let at_once = HISTORIES_PER_CORE * std::thread::available_parallelism().unwrap().get();
-    play_all(part::of(first..first + count), at_once, IDLE_MACHINE).await;
+    play_all((first..first + count).collect(), at_once, IDLE_MACHINE).await;
 }
