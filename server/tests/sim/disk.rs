@@ -105,6 +105,17 @@ impl Disk {
         }
     }
 
+    /// Writes the entries that wait for the log. A server that stops waits for its writer's thread
+    /// to do so, but here the writer has no thread.
+    pub(crate) fn finish_log(&self) {
+        for scheduled in self.workers.lock().iter_mut() {
+            if scheduled.interval_millis == LOG {
+                let writer = &mut scheduled.worker;
+                while writer.step(Wait::No) && writer.begin() {}
+            }
+        }
+    }
+
     /// Returns false when the worker has finished.
     fn step(&self, scheduled: &mut ScheduledWorker, now: Instant) -> bool {
         let was_syncing = std::mem::take(&mut scheduled.is_syncing);

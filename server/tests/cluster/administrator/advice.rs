@@ -11,7 +11,7 @@ use rand::seq::IndexedRandom;
 
 use super::lab::{HAS_ONLINE_TOOLS, run_tool, tool};
 use super::oracle::{
-    BEHIND_LOG, Expect, MISMATCH, MOVED, OTHER_CLUSTER, REMOVED, ROLLED_BACK, State,
+    AHEAD_OF_LOG, BEHIND_LOG, Expect, MISMATCH, MOVED, OTHER_CLUSTER, REMOVED, ROLLED_BACK, State,
     is_majority_out,
 };
 use super::printed::{self, Choice, assert_says, between};
@@ -50,8 +50,10 @@ impl World {
                 self.announce_address(index).await;
                 self.machines[index].expect = Expect::Serves;
             } else {
-                // These two name no remedy. The manual says to replace such a member.
-                if !said.contains(REMOVED) && !said.contains(BEHIND_LOG) {
+                // Two reasons name no remedy. The manual says to replace such a member.
+                if said.contains(AHEAD_OF_LOG) {
+                    assert_says(said, "replace this member");
+                } else if !said.contains(REMOVED) && !said.contains(BEHIND_LOG) {
                     assert_says(said, "empty");
                 }
                 self.replace(index).await;
@@ -210,9 +212,20 @@ impl World {
         } else {
             assert_says(choice.remedy, "of the last leader");
             let leader = self.leader().await;
-            self.kill_all();
+            self.stop_all_with_last(leader).await;
             self.restore_as_advised(leader, choice.remedy).await;
         }
+    }
+
+    /// A leader acknowledges a write that its followers have synced, even before it has written it
+    /// itself. So its directory has every such write after a stop, but not after a kill.
+    async fn stop_all_with_last(&mut self, leader: usize) {
+        for (index, machine) in self.machines.iter_mut().enumerate() {
+            if index != leader {
+                machine.kill();
+            }
+        }
+        self.machines[leader].stop().await;
     }
 
     async fn restore_as_advised(&mut self, source: usize, remedy: &str) {

@@ -31,6 +31,7 @@ pub(super) const COPY: &str = "is a copy of that member's";
 pub(super) const MOVED: &str = "the cluster knows this member as";
 pub(super) const MISMATCH: &str = "serves no keys because of a data mismatch";
 pub(super) const BEHIND_LOG: &str = "the end of the database is missing";
+pub(super) const AHEAD_OF_LOG: &str = "the end of the log is missing";
 pub(super) const OTHER_CLUSTER: &str = "ID mismatch";
 pub(super) const NO_LEADER: &str = "waits for a leader";
 /// What a member logs when it begins to withhold keys.

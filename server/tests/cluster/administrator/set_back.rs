@@ -7,12 +7,12 @@ use ballast_testkit::wait::Retry;
 use rand::RngExt;
 use rand::seq::IndexedRandom;
 
-use super::oracle::{BEHIND_LOG, Expect, MISMATCH, ROLLED_BACK, State, state_of};
+use super::oracle::{AHEAD_OF_LOG, BEHIND_LOG, Expect, MISMATCH, ROLLED_BACK, State, state_of};
 use super::world::{Data, MANY_WRITES, World};
 
 const DATABASE: &str = "member/db";
 /// A member may see at its start that the database does not belong to its log.
-const SWAPPED: [&str; 3] = [MISMATCH, BEHIND_LOG, "does not fit the log"];
+const SWAPPED: [&str; 4] = [MISMATCH, BEHIND_LOG, AHEAD_OF_LOG, "does not fit the log"];
 
 impl World {
     /// Copies all disks at one moment.
