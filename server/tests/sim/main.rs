@@ -204,6 +204,14 @@ fn a_leader_does_not_take_the_removal_of_a_restored_member_for_its_own() {
     assert_eq!(outcome.violations, Vec::<String>::new());
 }
 
+/// In this history the followers acknowledge a write that their leader has yet to write. The
+/// members then stop, and the leader's directory is restored.
+#[test]
+fn a_leader_that_stops_has_written_what_its_followers_acknowledged() {
+    let outcome = simulate(Kind::Administrator, 270_285_210);
+    assert_eq!(outcome.violations, Vec::<String>::new());
+}
+
 #[test]
 fn a_slow_majority_keeps_its_leader_serves_and_replaces_a_dead_leader() {
     simulate_and_judge(Kind::Slow, SLOW_SEEDS);

@@ -75,10 +75,16 @@ impl Process {
         let _crash = Crash(Arc::clone(&self));
 
         let mut ports = Ports::default();
-        let resources = Resources::acquire_on(self, &config, &mut ports)?;
+        let resources = Resources::acquire_on(self.clone(), &config, &mut ports)?;
         let (node, unready) = Box::pin(Node::start(config, resources)).await?;
         on_start(node.context());
-        node.run(unready, ports, || (), stop).await
+        let ending = node.run(unready, ports, || (), stop).await?;
+
+        // A restart, for an installed snapshot, does not close the log.
+        if !matches!(ending, Ending::Restart { .. }) {
+            self.disk.finish_log();
+        }
+        Ok(ending)
     }
 }
 

@@ -219,7 +219,7 @@ impl Host {
         if let Some(flags) = flags {
             logs::attach(&self.log);
             let disk = Disk::new(rand::random(), Arc::default());
-            let process = Process::new(&self.address.to_string(), &site, Arc::clone(&disk), None);
+            let process = Process::new(&self.address.to_string(), &site, disk, None);
             let on_start = |context: &Arc<request::Context>| {
                 self.context.replace(Some(Arc::clone(context)));
             };
@@ -227,10 +227,7 @@ impl Host {
 
             let exit = match process.run(flags, on_start, stop).await {
                 Ok(Ending::Restart { .. }) if !self.stop.borrow().is_cancelled() => Exit::ToRestart,
-                Ok(_) => {
-                    disk.finish_log();
-                    Exit::ForGood
-                }
+                Ok(_) => Exit::ForGood,
                 Err(error) => {
                     tracing::error!(target: "ballast", error = format!("{error:#}"), "failed to run");
                     Exit::ForGood
