@@ -187,11 +187,20 @@ fn evict_stalled(holders: &mut Vec<Holder>, limit: usize, pressure: Pressure) {
 
 /// Evicts connections that have not stalled, until the rest fit the limit.
 fn evict_excess(mut holders: Vec<Holder>, limit: usize) {
+    let requests: usize = holders.iter().map(|holder| holder.requests).sum();
+    let is_output_the_cause = requests <= limit / REQUESTS_DIVISOR;
+
+    // One large event can fill the limit with its copies before their connections have tried to
+    // write, and so before they have begun to wait.
+    let may_wait = |holder: &Holder| {
+        holder.waited.is_some() || is_output_the_cause && holder.output >= UNIT_BYTES
+    };
+
     // Many small watchers that have frozen can fill the limit in less than `STALL_TIME`. The
     // largest connection is then a sound one, so any wait counts as a stall.
     let crowd = holders
         .iter()
-        .filter(|holder| holder.waited.is_some() && holder.bytes() < limit / SMALL_DIVISOR);
+        .filter(|holder| may_wait(holder) && holder.bytes() < limit / SMALL_DIVISOR);
     let (crowd_bytes, crowd_count) = (total(crowd.clone()), crowd.count());
     let is_crowd_the_cause = crowd_bytes > limit / CROWD_DIVISOR;
     let stalled_for = |holder: &Holder| holder.waited.filter(|_| is_crowd_the_cause);
@@ -199,15 +208,14 @@ fn evict_excess(mut holders: Vec<Holder>, limit: usize) {
     // A reader of a large response waits too, while the member is busy with the crowd's events. So
     // the connections of up to twice the crowd's mean size go first.
     let is_typical = |holder: &Holder| {
-        stalled_for(holder).is_some() && holder.bytes() * crowd_count <= 2 * crowd_bytes
+        is_crowd_the_cause && may_wait(holder) && holder.bytes() * crowd_count <= 2 * crowd_bytes
     };
 
     // A little output on its way is part of the fixed cost, so every watcher can get a small event.
     holders.retain(|holder| holder.bytes() >= UNIT_BYTES || holder.is_halted);
     let mut held = total(&holders);
-    let requests: usize = holders.iter().map(|holder| holder.requests).sum();
     let size = |holder: &Holder| {
-        if requests <= limit / REQUESTS_DIVISOR {
+        if is_output_the_cause {
             holder.output
         } else {
             holder.bytes()
@@ -288,6 +296,28 @@ mod tests {
         advance(STALL_TIME / 10).await;
         let crowd: Vec<_> = (0..60).map(|_| waiting(&all, UNIT_BYTES)).collect();
         assert_eq!((evicted(&crowd).len(), reader.is_evicted()), (12, false));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_crowd_that_has_yet_to_write_goes_before_a_large_reader() {
+        for waiting_count in [0, 5, 20] {
+            let all = accounts();
+            let (reader, _offer) = waiting(&all, 16 * UNIT_BYTES);
+            advance(STALL_TIME / 10).await;
+
+            let mut crowd: Vec<_> = (0..waiting_count)
+                .map(|_| waiting(&all, UNIT_BYTES))
+                .collect();
+            crowd.resize_with(80, || {
+                let account = all.open();
+                let offer = account.offer(UNIT_BYTES, 0);
+                (account, offer)
+            });
+
+            let evicted = evicted(&crowd);
+            assert_eq!((evicted.len(), reader.is_evicted()), (32, false));
+            assert!((0..waiting_count).all(|index| evicted.contains(&index)));
+        }
     }
 
     #[tokio::test(start_paused = true)]
