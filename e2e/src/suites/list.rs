@@ -106,6 +106,10 @@ const WITHOUT_CLUSTER: [&str; 10] = [
 ];
 
 impl Suite {
+    pub(super) fn is_in_gate(&self) -> bool {
+        self.tier != Tier::Ci
+    }
+
     pub(super) fn load(&self) -> Load {
         if self.is_alone {
             Load::WholeMachine
@@ -174,8 +178,7 @@ impl Suite {
 
 /// The suites that a candidate for a release must pass.
 pub(super) fn gate() -> Vec<Suite> {
-    let is_in_gate = |suite: &Suite| suite.tier != Tier::Ci;
-    SUITES.iter().copied().filter(is_in_gate).collect()
+    SUITES.iter().copied().filter(Suite::is_in_gate).collect()
 }
 
 pub(super) fn named(name: &str) -> Result<Suite> {
@@ -230,7 +233,7 @@ const LISTED: &[Suite] = {
     suite(Ci, "harness", Sources, 900, Make("test-harness")),
     suite(Ci, "operator_histories", Sources, 600, Make("histories BALLAST_HISTORIES=1000")),
     suite(Ci, "slow_simulation", Sources, 1_200, Make("sim-slow BALLAST_SIM_SEEDS=6")),
-    suite(Ci, "operator_basics", Kube, 1_200, Tests("operator/scenarios"))
+    suite(Both, "operator_basics", Kube, 1_200, Tests("operator/scenarios"))
         .with(&[("BALLAST_STEPS", "samples,first-release,uninstall")]),
     suite(Both, "kube_compaction", Kube, 600, Tests("kube/compaction")),
     suite(Both, "tutorial", Install, 1_200, Tests("install/tutorial")),

@@ -91,7 +91,7 @@ impl Args {
             return suite.name == name || suite.whole_name == name;
         }
         let is_in_tier = if self.full {
-            suite.tier != Tier::Ci
+            suite.is_in_gate()
         } else {
             suite.tier != Tier::Long && (self.ci || suite.group != Group::Sources)
         };

@@ -7,7 +7,7 @@ const GUIDES: [(&str, &[&str]); 14] = [
     ("README.md", &["install_newcomer"]),
     ("docs/disaster-recovery.md", &["operator_scenarios"]),
     ("docs/install.md", &["install_newcomer"]),
-    ("docs/operate/history.md", &["operator_scenarios"]),
+    ("docs/operate/history.md", &["operator_basics"]),
     ("docs/operate/monitoring.md", &["prometheus_operator"]),
     ("docs/operate/outgrowing.md", &["guide_outgrowing"]),
     ("docs/operate/space.md", &["operator_scenarios"]),
