@@ -12,6 +12,8 @@ use crate::up;
 /// Where a suite runs: in CI (`make test-all`), in the gate (`make test-full`), or in both.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Tier {
+    /// Neither. This is a quick form of a long suite, to try a change with.
+    OnRequest,
     /// Only CI. The gate has a longer form of the suite, or the suite does not test the products.
     Ci,
     Both,
@@ -107,7 +109,11 @@ const WITHOUT_CLUSTER: [&str; 10] = [
 
 impl Suite {
     pub(super) fn is_in_gate(&self) -> bool {
-        self.tier != Tier::Ci
+        matches!(self.tier, Tier::Both | Tier::Long)
+    }
+
+    pub(super) fn is_in_ci(&self) -> bool {
+        matches!(self.tier, Tier::Ci | Tier::Both)
     }
 
     pub(super) fn load(&self) -> Load {
@@ -226,26 +232,24 @@ pub(super) static SUITES: LazyLock<Vec<Suite>> =
 const LISTED: &[Suite] = {
     use Group::{Install, Kube, Sources, Upstream, Wire};
     use Start::{Make, Subcommand, Tests};
-    use Tier::{Both, Ci, Long};
+    use Tier::{Both, Ci, Long, OnRequest};
     &[
     suite(Ci, "lints", Sources, 3_000, Make("lint lint-scripts")),
     suite(Ci, "costly_tests", Sources, 3_000, Make("test-costly")).alone(),
     suite(Ci, "harness", Sources, 900, Make("test-harness")),
-    suite(Ci, "operator_histories", Sources, 600, Make("histories BALLAST_HISTORIES=1000")),
-    suite(Ci, "slow_simulation", Sources, 1_200, Make("sim-slow BALLAST_SIM_SEEDS=6")),
     suite(Both, "operator_basics", Kube, 1_200, Tests("operator/scenarios"))
         .with(&[("BALLAST_STEPS", "samples,first-release,uninstall")]),
     suite(Both, "kube_compaction", Kube, 600, Tests("kube/compaction")),
     suite(Both, "tutorial", Install, 1_200, Tests("install/tutorial")),
-    suite(Ci, "install_kind", Install, 1_500, Tests("install/kind")),
+    suite(OnRequest, "install_kind", Install, 1_500, Tests("install/kind")),
     suite(Both, "chart", Install, 400, Tests("install/chart")),
     suite(Both, "supported_129", Install, 600, Tests("install/supported"))
         .with(&[("BALLAST_KUBERNETES", "1.29")]),
     suite(Both, "supported_134", Install, 600, Tests("install/supported"))
         .with(&[("BALLAST_KUBERNETES", "1.34")]),
-    suite(Ci, "migration", Kube, 400, Tests("kube/migration")),
+    suite(OnRequest, "migration", Kube, 400, Tests("kube/migration")),
     // These fill two cores with stores, whose members lose their leaders beside a compiler.
-    suite(Ci, "operator_scenarios", Kube, 1_800, Tests("operator/scenarios")).alone(),
+    suite(OnRequest, "operator_scenarios", Kube, 1_800, Tests("operator/scenarios")).alone(),
     suite(Both, "install_packages", Install, 600, Tests("install/packages")),
     suite(Both, "install_release", Install, 900, Tests("install/release")),
     suite(Both, "install_glibc", Install, 300, Tests("install/glibc")),

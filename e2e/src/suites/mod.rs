@@ -53,7 +53,7 @@ pub fn rounds(short: usize, long: usize) -> usize {
     rounds
 }
 
-/// What to run. By default, the suites of CI that test the products.
+/// What to run. By default, the short suites that test the products.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// All of CI's suites, with the lints and the harness's own tests.
@@ -92,8 +92,10 @@ impl Args {
         }
         let is_in_tier = if self.full {
             suite.is_in_gate()
+        } else if self.ci {
+            suite.is_in_ci()
         } else {
-            suite.tier != Tier::Long && (self.ci || suite.group != Group::Sources)
+            suite.tier != Tier::Long && suite.group != Group::Sources
         };
         is_in_tier
             && self.only.is_none_or(|group| group == suite.group)

@@ -17,7 +17,7 @@ pub(super) struct Programs {
     harness: PathBuf,
     /// By the name of their cargo target.
     tests: BTreeMap<String, PathBuf>,
-    /// What the suites get as `BALLAST_BIN`, if this run has chosen it.
+    /// The server under test, once it is known.
     server: Option<PathBuf>,
 }
 
@@ -28,7 +28,7 @@ impl Programs {
         Ok(Self {
             harness,
             tests: BTreeMap::new(),
-            server: None,
+            server: std::env::var_os("BALLAST_BIN").map(PathBuf::from),
         })
     }
 
@@ -85,17 +85,16 @@ impl Programs {
         };
         // An error's chain of causes says more than its backtrace, which would bury it.
         command.env("RUST_LIB_BACKTRACE", "0");
-        command.envs(self.server.iter().map(|server| ("BALLAST_BIN", server)));
+        // Without the second variable, the server's own tests would start the dev build.
+        if let Some(server) = &self.server {
+            command.env("BALLAST_BIN", server);
+            command.env("BALLAST_TEST_SERVER", server);
+        }
         command.envs(suite.environment.iter().copied());
         // This also keeps a part of `make planted` from dividing the suites that judge its bugs.
         command.env(part::VARIABLE, suite.part.to_string());
-        if suite.tier == Tier::Long {
-            let seed = std::env::var_os(seed::VARIABLE).unwrap_or("random".into());
-            command.env(seed::VARIABLE, seed);
-
-            // The server's own tests would otherwise start the dev build.
-            let server = std::env::var_os("BALLAST_BIN");
-            command.envs(server.map(|server| ("BALLAST_TEST_SERVER", server)));
+        if suite.tier == Tier::Long && std::env::var_os(seed::VARIABLE).is_none() {
+            command.env(seed::VARIABLE, "random");
         }
         Ok(command)
     }
