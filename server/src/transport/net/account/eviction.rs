@@ -187,20 +187,22 @@ fn evict_stalled(holders: &mut Vec<Holder>, limit: usize, pressure: Pressure) {
 
 /// Evicts connections that have not stalled, until the rest fit the limit.
 fn evict_excess(mut holders: Vec<Holder>, limit: usize) {
-    let requests: usize = holders.iter().map(|holder| holder.requests).sum();
-    let is_output_the_cause = requests <= limit / REQUESTS_DIVISOR;
+    let is_small = |holder: &Holder| holder.bytes() < limit / SMALL_DIVISOR;
 
     // One large event can fill the limit with its copies before their connections have tried to
-    // write, and so before they have begun to wait.
-    let may_wait = |holder: &Holder| {
-        holder.waited.is_some() || is_output_the_cause && holder.output >= UNIT_BYTES
-    };
+    // write, and so before they have begun to wait. Those may all be sound, so they count as
+    // waiting only if resetting every other connection would hardly make room.
+    let has_copy = |holder: &Holder| is_small(holder) && holder.output >= UNIT_BYTES;
+    let copies = holders.iter().filter(|holder| has_copy(holder));
+    let copies_bytes: usize = copies.map(|holder| holder.output).sum();
+    let is_flooded = copies_bytes > limit - limit / HEADROOM_DIVISOR;
+    let may_wait = |holder: &Holder| holder.waited.is_some() || is_flooded && has_copy(holder);
 
     // Many small watchers that have frozen can fill the limit in less than `STALL_TIME`. The
     // largest connection is then a sound one, so any wait counts as a stall.
     let crowd = holders
         .iter()
-        .filter(|holder| may_wait(holder) && holder.bytes() < limit / SMALL_DIVISOR);
+        .filter(|holder| may_wait(holder) && is_small(holder));
     let (crowd_bytes, crowd_count) = (total(crowd.clone()), crowd.count());
     let is_crowd_the_cause = crowd_bytes > limit / CROWD_DIVISOR;
     let stalled_for = |holder: &Holder| holder.waited.filter(|_| is_crowd_the_cause);
@@ -214,8 +216,9 @@ fn evict_excess(mut holders: Vec<Holder>, limit: usize) {
     // A little output on its way is part of the fixed cost, so every watcher can get a small event.
     holders.retain(|holder| holder.bytes() >= UNIT_BYTES || holder.is_halted);
     let mut held = total(&holders);
+    let requests: usize = holders.iter().map(|holder| holder.requests).sum();
     let size = |holder: &Holder| {
-        if is_output_the_cause {
+        if requests <= limit / REQUESTS_DIVISOR {
             holder.output
         } else {
             holder.bytes()
@@ -247,9 +250,15 @@ mod tests {
 
     /// A connection with a chunk for which its client has no room.
     fn waiting(all: &Arc<MemoryAccounts>, bytes: usize) -> (Account, Offer) {
+        let (account, offer) = offered(all, bytes);
+        account.note_polled();
+        (account, offer)
+    }
+
+    /// A connection with a chunk that it has not yet tried to write.
+    fn offered(all: &Arc<MemoryAccounts>, bytes: usize) -> (Account, Offer) {
         let account = all.open();
         let offer = account.offer(bytes, 0);
-        account.note_polled();
         (account, offer)
     }
 
@@ -299,25 +308,31 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_crowd_that_has_yet_to_write_goes_before_a_large_reader() {
+    async fn copies_that_fill_the_limit_before_they_wait_go_before_a_reader() {
         for waiting_count in [0, 5, 20] {
             let all = accounts();
-            let (reader, _offer) = waiting(&all, 16 * UNIT_BYTES);
+            let (reader, _offer) = waiting(&all, 6 * UNIT_BYTES);
             advance(STALL_TIME / 10).await;
 
             let mut crowd: Vec<_> = (0..waiting_count)
                 .map(|_| waiting(&all, UNIT_BYTES))
                 .collect();
-            crowd.resize_with(80, || {
-                let account = all.open();
-                let offer = account.offer(UNIT_BYTES, 0);
-                (account, offer)
-            });
+            crowd.resize_with(80, || offered(&all, UNIT_BYTES));
 
             let evicted = evicted(&crowd);
-            assert_eq!((evicted.len(), reader.is_evicted()), (32, false));
+            assert_eq!((evicted.len(), reader.is_evicted()), (22, false));
             assert!((0..waiting_count).all(|index| evicted.contains(&index)));
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_large_connection_that_waits_goes_before_copies_that_would_fit_without_it() {
+        let all = accounts();
+        let (frozen, _offer) = waiting(&all, 16 * UNIT_BYTES);
+        advance(STALL_TIME / 10).await;
+
+        let watchers: Vec<_> = (0..60).map(|_| offered(&all, UNIT_BYTES)).collect();
+        assert_eq!((evicted(&watchers).len(), frozen.is_evicted()), (0, true));
     }
 
     #[tokio::test(start_paused = true)]
